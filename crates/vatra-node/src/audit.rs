@@ -1,7 +1,10 @@
-//! The audit log of a node's or a member's directory: lines of JSON in `audit/`, each with the hash of the one before.
+//! Hash-chained audit log of a node or member directory.
 //!
-//! The node and commands append under a lock on the folder. The chain shows that lines were changed or taken out. Whoever can
-//! write the files can make a new chain, or cut off its end: only a hash that was noted elsewhere shows that.
+//! The log is a series of JSON Lines files in `audit/`. Each line contains the hash of the previous line. The node and
+//! CLI commands append to the log under a lock on that directory.
+//!
+//! The chain reveals modified and removed lines. An attacker who can write the files can still rebuild or truncate the
+//! chain, which is only detectable by comparison with a hash that was recorded elsewhere.
 
 mod writer;
 
@@ -18,32 +21,32 @@ use vatra_store::inherit_owner;
 
 pub(crate) use self::writer::AuditWriter;
 
-/// A file that has grown to this is followed by the next.
+/// Size at which the log rotates to a new file.
 const FILE_BYTES: u64 = 32 << 20;
-/// With more files, the oldest is deleted.
+/// Maximum number of log files. The oldest file is deleted when this is exceeded.
 const FILES_MAX: usize = 32;
-/// An act with more subjects takes several lines.
+/// Maximum number of subjects per line. An event with more subjects is split across several lines.
 const SUBJECTS_MAX: usize = 64;
 
-/// One line.
+/// One line of the audit log.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct AuditLine {
-    /// Its number, from 1.
+    /// Line number, starting at 1 and continuing across files.
     pub n: u64,
-    /// When it was written.
+    /// Time at which the line was written.
     pub at: WallMs,
-    /// See [`Act::by`].
+    /// Identity that performed the action.
     pub by: String,
-    /// See [`Act::act`].
+    /// Name of the action.
     pub act: String,
-    /// See [`Act::outcome`].
+    /// Outcome of the action.
     pub outcome: String,
-    /// See [`Act::subjects`].
+    /// Objects that the action affected.
     pub subjects: Vec<String>,
-    /// `hash` of the line before; empty in line 1.
+    /// The `hash` of the previous line, or an empty string in line 1.
     pub prev: String,
-    /// SHA-256 of this line with an empty `hash`, hexadecimal.
+    /// Hex-encoded SHA-256 of this line's JSON, computed with an empty `hash` field.
     pub hash: String,
 }
 
@@ -56,7 +59,8 @@ impl AuditLine {
         serde_json::to_vec(self).expect("audit line serialises to JSON")
     }
 
-    /// What is wrong with it, after the line that stands before it.
+    /// Verifies this line's hash and its link to `previous`. Returns a description of the error, or `None` if the line
+    /// is valid.
     #[must_use]
     pub fn chain_error(&self, previous: Option<&AuditLine>) -> Option<String> {
         match previous {
@@ -69,10 +73,10 @@ impl AuditLine {
     }
 }
 
-/// The files of a directory's log, the oldest first.
+/// Returns the audit log files of the node or member directory `dir`, oldest first.
 ///
 /// # Errors
-/// There is no log, or it cannot be read.
+/// Fails if `dir/audit` does not exist or cannot be read.
 pub fn files(dir: &Path) -> io::Result<Vec<PathBuf>> {
     let mut files = fs::read_dir(dir.join("audit"))?.map(|item| Ok(item?.path())).collect::<io::Result<Vec<_>>>()?;
     files.retain(|path| path.extension().is_some_and(|extension| extension == "jsonl"));
@@ -80,10 +84,12 @@ pub fn files(dir: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-/// Gives each line of a file with its line end. An unfinished last one is being written, or a power cut has ended it.
+/// Calls `each` with every complete line of `file`, including the trailing newline.
+///
+/// An incomplete last line is skipped: it is either still being written or was torn by a power failure.
 ///
 /// # Errors
-/// The file cannot be read, or `each` fails.
+/// Fails if the file cannot be read or `each` returns an error.
 pub fn read(file: &Path, mut each: impl FnMut(&[u8]) -> io::Result<()>) -> io::Result<()> {
     let (mut reader, mut line) = (BufReader::new(File::open(file)?), Vec::new());
     while reader.read_until(b'\n', &mut line)? > 0 && line.ends_with(b"\n") {
@@ -93,10 +99,10 @@ pub fn read(file: &Path, mut each: impl FnMut(&[u8]) -> io::Result<()>) -> io::R
     Ok(())
 }
 
-/// Appends acts; with `sync` they are on the disk afterwards.
+/// Appends `events` to the audit log of `dir`. If `sync` is set, the events are durable when this returns.
 ///
 /// # Errors
-/// What the file system said.
+/// Returns any file system error.
 pub fn append(dir: &Path, at: WallMs, events: &[AuditEvent], sync: bool) -> io::Result<()> {
     append_with_rotation(dir, at, events, sync, FILE_BYTES)
 }
@@ -108,6 +114,8 @@ fn append_with_rotation(dir: &Path, at: WallMs, events: &[AuditEvent], sync: boo
         created => created.and_then(|()| inherit_owner(&path))?,
     }
     let audit_dir = File::open(&path)?;
+    // The lock is released when the handle is dropped. It must cover both reading the last line and appending, or
+    // concurrent writers would fork the chain.
     audit_dir.lock()?;
     let files = files(dir)?;
     let mut last = files.iter().rev().find_map(|file| last_line(file).transpose()).transpose()?.unwrap_or_default();
@@ -146,7 +154,8 @@ fn append_with_rotation(dir: &Path, at: WallMs, events: &[AuditEvent], sync: boo
     files.iter().rev().skip(FILES_MAX - usize::from(is_new)).try_for_each(fs::remove_file)
 }
 
-/// Root runs commands in a directory that the node's user can write, so links are not followed.
+/// Opens a log file without following symbolic links, because root may run commands in a directory that the node's user
+/// can write.
 fn open(path: &Path) -> io::Result<File> {
     File::options()
         .read(true)
@@ -157,9 +166,12 @@ fn open(path: &Path) -> io::Result<File> {
         .open(path)
 }
 
-/// The last line that can be read. An unfinished one is cut off; damaged ones stay for whoever verifies.
+/// Returns the last parseable line of a file.
+///
+/// Truncates a torn last line. Complete but corrupt lines are left in place so that verification reports them.
 fn last_line(path: &Path) -> io::Result<Option<AuditLine>> {
     let mut file = open(path)?;
+    // Read progressively longer tails, so that the common case does not read the whole file.
     for tail_bytes in [8 << 10, 512 << 10, u64::MAX] {
         let (from, mut tail) = (file.metadata()?.len().saturating_sub(tail_bytes), Vec::new());
         file.seek(SeekFrom::Start(from))?;

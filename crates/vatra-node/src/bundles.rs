@@ -1,7 +1,7 @@
-//! Entries carried by hand: bundles written from the store, bundles taken in, receipts.
+//! Offline replication: export and import of bundle files, and signed receipts.
 //!
-//! Everything here blocks and runs off the runtime's threads. What is taken in goes to the driver like a peer's
-//! entries do; nothing here writes the store.
+//! All functions in this module block and must run outside the async runtime's worker threads. Imported entries are
+//! submitted to the driver in the same way as entries from a peer; this module never writes to the store.
 
 mod export;
 mod import;
@@ -24,20 +24,22 @@ use crate::runtime::clock::wall;
 use crate::runtime::driver::DriverHandle;
 use crate::service::shutdown_error;
 
-/// Name of the file beside the store that holds a bundle while it is checked and applied.
+/// Name of the temporary file in the node directory that contains a bundle while it is verified and applied.
 const SPOOL_FILE: &str = "bundle.spool";
-/// How much larger than the largest bundle its entries may be, unpacked: texts that repeat pack well, and a bound
-/// keeps a member's bundle from keeping a processor busy for hours.
+/// Maximum decompressed size of a bundle's entries, as a multiple of the bundle size limit.
+///
+/// Repetitive text compresses well, so the factor is generous. The limit stops a decompression bomb from occupying a
+/// CPU for hours.
 const INFLATION_MAX: u64 = 64;
 
-/// What carrying entries by hand takes.
+/// Bundle exporter and importer of a running node.
 pub(crate) struct Bundles {
     shared: Arc<DriverHandle>,
     secret: Secret,
     certificate: SignedCertificate,
     spool: PathBuf,
     config: watch::Receiver<Arc<NodeConfig>>,
-    /// One import at a time.
+    /// Semaphore with a single permit, which prevents concurrent imports.
     import_slot: Semaphore,
 }
 
@@ -54,7 +56,8 @@ impl Bundles {
         }
     }
 
-    /// This node's word on how far it holds the logs, after an import or just so.
+    /// Returns a signed receipt with this node's frontier. `intake` is the result of the import that the receipt
+    /// confirms, or `None` for a plain frontier file.
     pub(crate) fn receipt(&self, intake: Option<ImportCounts>) -> Result<Vec<u8>, ServiceError> {
         let receipt = Receipt {
             founding: self.trust().charter().founding_hash(),
@@ -70,14 +73,15 @@ impl Bundles {
         self.shared.trust.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// What the core knows to be held, here and at a member.
+    /// Queries the core for the local frontier and, if `member` is given, the log heights that this member is known to
+    /// store.
     fn inventory(&self, member: Option<MemberCode>) -> Result<LogInventory, ServiceError> {
         let response = self.shared.query(move |core, _| core.inventory(member)).ok_or_else(shutdown_error)?;
         response.blocking_recv().map_err(|_| shutdown_error())
     }
 }
 
-/// The store, or the disk beside it, could not be read.
+/// Logs a failure to read the store or its disk, and converts it into an API error.
 fn store_read_error(error: &anyhow::Error) -> ServiceError {
     tracing::error!(error = format!("{error:#}"), "failed to process bundle");
     ServiceError::new(ServiceErrorKind::Fault, format!("failed to read the store: {error:#}"))

@@ -1,7 +1,7 @@
-//! The configuration of a node: `node.toml`, the key and the charter beside it, parsed into types.
+//! Node configuration: loading and validation of `node.toml`, the node key and the charter.
 //!
-//! A node directory is `node.toml`, `tokens.toml`, `node.key`, `charter.vatra`, `admin.token` and
-//! `store/`. Every error names the file, the line, the key, its value and what is allowed.
+//! A node directory contains `node.toml`, `tokens.toml`, `node.key`, `charter.vatra`, `admin.token` and `store/`. An
+//! error about a setting gives the file, line, key, value and the expected values.
 
 mod admission;
 mod changes;
@@ -40,80 +40,80 @@ use crate::core::SealingConfig;
 
 /// Name of the configuration file in a node directory.
 pub const CONFIG_FILE: &str = "node.toml";
-/// Name of the file in which commands keep API tokens.
+/// Name of the file in which `vatra token` stores API tokens.
 pub const TOKENS_FILE: &str = "tokens.toml";
-/// Name of the file that holds the first token, written once by `vatra node init`.
+/// Name of the file that contains the initial admin token, written once by `vatra node init`.
 pub const ADMIN_TOKEN_FILE: &str = "admin.token";
 /// Default name of the node's key file.
 pub const KEY_FILE: &str = "node.key";
 /// Default name of the charter file.
 pub const CHARTER_FILE: &str = "charter.vatra";
 
-/// All that a node needs to start, checked.
+/// Validated configuration, with everything that a node needs to start.
 #[derive(Clone, Debug)]
 pub struct NodeConfig {
-    /// The node directory.
+    /// Node directory.
     pub dir: PathBuf,
-    /// Name of the node, such as `kyiv-1`.
+    /// Node name, such as `kyiv-1`.
     pub name: String,
-    /// The member whose node this is.
+    /// Member that owns the node.
     pub member: MemberCode,
-    /// The site, such as `kyiv`.
+    /// Site name, such as `kyiv`.
     pub site: String,
-    /// The node's key; [`Key::secret`] signs, [`Key::seed`] builds a link identity.
+    /// Node key. Use [`Key::secret`] for signing and [`Key::seed`] to build the link identity.
     pub key: Key,
-    /// The member root's word that the key is this node's.
+    /// Certificate for `key`, signed by the member's root key.
     pub certificate: SignedCertificate,
-    /// The charter as the file beside the configuration has it; the store may hold a newer one.
+    /// Charter from the node directory. The store may contain a newer charter.
     pub charter: Charter,
-    /// That file; a running node keeps it up to date.
+    /// Path of the charter file, which a running node keeps up to date.
     pub charter_file: PathBuf,
-    /// Its sealing keys, and section `[sealing]`.
+    /// Sealing keys and the `[sealing]` settings.
     pub sealing: SealingConfig,
-    /// Where and how links are made.
+    /// Settings for links to other nodes.
     pub mesh: MeshConfig,
-    /// Where the API is served and to whom.
+    /// API listeners and access control.
     pub api: ApiConfig,
-    /// Where and how entries are kept.
+    /// Store location and engine.
     pub store: StoreConfig,
-    /// Nodes to link with; all of them admitted by the charter.
+    /// Explicitly configured peers. A peer that the charter does not admit is included, with an entry in `warnings`.
     pub peers: Vec<PeerConfig>,
-    /// Bounds that differ from the defaults.
+    /// Resource limits.
     pub limits: LimitsConfig,
-    /// From which gravity on lines are logged.
+    /// Minimum level of logged messages.
     pub log_level: LogLevel,
-    /// What is odd but does not keep the node from running.
+    /// Problems that do not prevent the node from running.
     pub warnings: Vec<String>,
 }
 
-/// Section `[mesh]`.
+/// Settings of the `[mesh]` section.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MeshConfig {
-    /// UDP address to listen on.
+    /// UDP address to listen on for links.
     pub listen: SocketAddr,
-    /// With whom this node links.
+    /// Source of the node's peers.
     pub peers: PeerSource,
 }
 
-/// Section `[api]`.
+/// Settings of the `[api]` section.
 #[derive(Clone, Debug)]
 pub struct ApiConfig {
-    /// TCP address to serve on without TLS; loopback, but for labs.
+    /// TCP address of the plaintext listener. Must be a loopback address, except on lab nodes.
     pub listen: SocketAddr,
-    /// The address for everybody else.
+    /// TLS listener for remote clients, if configured.
     pub tls: Option<TlsConfig>,
-    /// Who may call.
+    /// API tokens from `node.toml` and `tokens.toml`.
     pub tokens: Vec<TokenConfig>,
-    /// Origins of web pages elsewhere that may call.
+    /// Web origins allowed to make cross-origin (CORS) requests.
     pub origins: Vec<String>,
 }
 
-/// Section `[api.tls]`.
+/// Settings of the `[api.tls]` section.
 #[derive(Clone, Debug)]
 pub struct TlsConfig {
-    /// TCP address to serve on.
+    /// TCP address of the TLS listener.
     pub listen: SocketAddr,
-    /// The site's certificate.
+    /// Server certificate and key, and the optional client CA.
     pub certificate: Arc<Tls>,
 }
 
@@ -123,74 +123,77 @@ impl PartialEq for TlsConfig {
     }
 }
 
-/// One `[[api.token]]`.
+/// API token, from one `[[api.token]]` table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TokenConfig {
-    /// Name of the caller, for logs.
+    /// Name of the client, used in logs.
     pub name: String,
-    /// SHA-256 of the token's text; the token itself is nowhere in the configuration.
+    /// SHA-256 hash of the token. The token itself is not stored in the configuration.
     pub sha256: [u8; 32],
-    /// What the caller may do.
+    /// Role of the client.
     pub role: TokenRole,
-    /// The most restricted label that the caller may read.
+    /// Most restrictive TLP label that the client may read.
     pub tlp: Tlp,
-    /// The only members for which the caller may make records; all when `None`.
+    /// Members that the client may address records to, or `None` for no restriction.
     pub may_address: Option<Vec<MemberCode>>,
 }
 
-/// Section `[store]`.
+/// Settings of the `[store]` section.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoreConfig {
-    /// Directory of the store, absolute or below the node directory.
+    /// Store directory. A relative path in the file is resolved against the node directory.
     pub path: PathBuf,
-    /// Which engine keeps it.
+    /// Storage engine.
     pub engine: EngineKind,
-    /// Memory for the engine's cache, in MiB.
+    /// Size of the engine's cache in MiB.
     pub cache_mib: usize,
 }
 
-/// One `[[peer]]`.
+/// Peer, from one `[[peer]]` table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerConfig {
-    /// Who it is.
+    /// Node certificate of the peer.
     pub certificate: SignedCertificate,
-    /// Where it listens (UDP).
+    /// UDP address of the peer.
     pub address: DialAddress,
-    /// Whether this node dials it; otherwise it is waited for.
+    /// Whether this node dials the peer, rather than only accepting its connections.
     pub dial: bool,
 }
 
-/// Section `[limits]`.
+/// Settings of the `[limits]` section.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LimitsConfig {
-    /// Most links at a time.
+    /// Maximum number of concurrent links.
     pub links: usize,
-    /// Entries per second taken from one origin outside catch-up; too low delays a busy origin, too
-    /// high lets a broken one fill the disk.
+    /// Rate limit per origin in entries per second, which does not apply during catch-up.
+    ///
+    /// A low limit delays a busy origin. A high limit lets a faulty origin fill the disk.
     pub origin_entries_per_second: u32,
-    /// Most stream subscribers at a time.
+    /// Maximum number of concurrent stream subscribers.
     pub subscribers: usize,
-    /// Largest bundle that is imported, in MiB; the disk of the node's directory must have room for it.
+    /// Maximum size of an imported bundle in MiB. The node directory's file system needs this much free space.
     pub bundle_mib: u32,
 }
 
 impl LimitsConfig {
-    /// Largest bundle that is imported, in bytes.
+    /// Returns the maximum size of an imported bundle in bytes.
     pub fn bundle_bytes(&self) -> u64 {
         u64::from(self.bundle_mib) << 20
     }
 }
 
 impl NodeConfig {
-    /// Whether the node looks for no peers at all.
+    /// Returns whether the node uses only listed peers and has none configured.
     pub fn has_no_peers(&self) -> bool {
         self.mesh.peers == PeerSource::Listed && self.peers.is_empty()
     }
 
-    /// Reads and checks a node directory. Nothing is written and no address is bound.
+    /// Loads and validates a node directory, without writing files or binding addresses.
     ///
     /// # Errors
-    /// The first problem found, with file, line, key, value and what is allowed.
+    ///
+    /// Returns the first problem found, such as an invalid setting, an unreadable key or a charter that does not admit
+    /// the node.
     pub fn load(dir: &Path) -> anyhow::Result<NodeConfig> {
         let config = NodeConfig::load_unadmitted(dir)?;
         if let Err(error) = NotAdmitted::check(&config.charter, &config.certificate) {
@@ -199,10 +202,11 @@ impl NodeConfig {
         Ok(config)
     }
 
-    /// The same of a node that the charter beside it may not admit any more.
+    /// Like [`NodeConfig::load`], but does not require the charter to admit the node.
     ///
     /// # Errors
-    /// As [`NodeConfig::load`].
+    ///
+    /// Returns the first problem found in the node's files.
     pub fn load_unadmitted(dir: &Path) -> anyhow::Result<NodeConfig> {
         let file = ConfigFile::read(dir)?;
         let identity = file.identity()?;
@@ -219,7 +223,7 @@ impl NodeConfig {
             error => error,
         })?;
         let peers = file.peers(certified.key)?;
-        // They are tried all the same: a newer charter may admit them.
+        // Only warn about these peers and still try them, because a newer charter may admit them.
         let not_admitted = peers.iter().filter_map(|peer| {
             let (error, peer) = (charter.admit(&peer.certificate).err()?, peer.certificate.certificate());
             Some(format!(
@@ -252,7 +256,7 @@ impl NodeConfig {
         })
     }
 
-    /// Keys of the nodes to link with.
+    /// Returns the node keys of the configured peers.
     pub fn peer_keys(&self) -> impl Iterator<Item = NodeKey> {
         self.peers.iter().map(|peer| peer.certificate.certificate().key)
     }
@@ -268,7 +272,7 @@ pub fn read_charter(path: &Path) -> Result<Charter, ConfigError> {
     })
 }
 
-/// Reads a file of at most `bytes_max` bytes.
+/// Reads a file. Fails with [`io::ErrorKind::InvalidData`] if it is larger than `bytes_max` bytes.
 pub fn read_file(path: &Path, bytes_max: usize) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     File::open(path)?.take(bytes_max as u64 + 1).read_to_end(&mut bytes)?;

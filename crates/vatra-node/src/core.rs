@@ -1,8 +1,10 @@
-//! What a node decides and writes, one round after another: `(now, inputs) -> outputs`. There is no thread, no socket and
-//! no clock in here. The daemon has a thread that does the rounds (`crate::threads`); the simulator does them itself.
+//! The sans-I/O state machine of a node: `(now, inputs) -> outputs`.
 //!
-//! A round takes inputs, lets the replica decide, and writes one batch durably. Nobody hears of anything before the commit
-//! that holds it has returned: outputs are what may be done and told from then on.
+//! The core starts no threads, opens no sockets and takes the current time as an argument. The daemon drives it from a
+//! dedicated thread (see `crate::runtime`), and the simulator calls it directly.
+//!
+//! Each [round](NodeCore::round) passes its inputs to the replica and commits the resulting batch durably. Outputs are
+//! returned only after that commit, so no client, peer or subscriber learns of an entry before it is on disk.
 
 mod backlog;
 pub mod boot;
@@ -43,77 +45,79 @@ pub use self::sealing::{ReaddressParams, SealingConfig};
 use crate::health::disk_wait::DiskWait;
 use crate::health::metrics::Metrics;
 
-/// Something that happened.
+/// An input to [`NodeCore::round`].
 #[derive(Debug)]
 #[expect(missing_docs, reason = "the undocumented fields are self-explanatory")]
 pub enum CoreInput {
-    /// For the replica as it is.
+    /// An input that is passed to the replica unchanged.
     Replica(Input),
-    /// A local caller wants operations done, together where possible.
+    /// Operations from a local client, written in one commit where possible.
     Call {
-        /// Names the call in [`Output::Answered`].
+        /// Identifier of the call, returned in [`Output::CallCompleted`].
         call: u64,
         ops: Vec<LocalOp>,
-        /// For whom, and under which condition.
+        /// The requesting client and the call's precondition.
         options: CallOptions,
     },
-    /// Entries came in a file.
+    /// Entries from a bundle.
     Import {
-        /// Names them in [`Output::Imported`].
+        /// Identifier of this batch, returned in [`Output::Imported`].
         import: u64,
         logs: Vec<CheckedLog>,
         entries: Vec<Arc<CheckedEntry>>,
     },
 }
 
-/// Something to do now.
+/// An action that the caller of [`NodeCore::round`] must carry out.
 #[derive(Debug)]
 #[expect(missing_docs, reason = "the undocumented fields are self-explanatory")]
 pub enum Output {
-    /// The replica's batch is durable.
+    /// The replica's batch has been committed durably.
     Stored(Arc<Batch>),
-    /// Readers may see this.
+    /// Publish newly committed state to lists and subscribers.
     Readers(ReaderUpdate),
-    /// Send a message on the control lane.
+    /// Send a message to a peer on the control lane.
     Send { peer: NodeKey, message: Message },
-    /// Send durable entries on their class's lane, as a push.
+    /// Push durable entries to peers on the lane of their class.
     Push { peers: Vec<NodeKey>, class: Class, entries: Vec<Arc<CheckedEntry>> },
-    /// Answer a peer's request from the store.
+    /// Serve a peer's catch-up request from the store.
     Serve { peer: NodeKey, request: Request },
-    /// Close the link.
+    /// Close the link to a peer.
     Close { peer: NodeKey, reason: Reject },
-    /// The charter in force, or where nodes can be reached, has changed.
+    /// The current charter or the known node addresses have changed.
     TrustChanged,
-    /// Something that an operator may want to know.
+    /// A replica event to log or count for operators.
     Event(Event),
-    /// A local call is done.
+    /// A local call has completed.
     CallCompleted {
         call: u64,
-        /// What each of its operations came to.
+        /// The result of each operation, in request order.
         results: Vec<LocalResult>,
     },
-    /// Entries of a file are durable or refused.
+    /// Every entry of an imported batch has been either committed or rejected.
     Imported { import: u64, result: ImportResult },
 }
 
-/// Gives the alerts that are made here their numbers.
+/// A source of serial numbers for alerts that this node creates.
 pub trait SerialAllocator: Send + Sync {
-    /// A number for an alert that is made now. `None` if there is none at hand: then the alert gets one later.
+    /// Allocates a serial number for a new alert.
+    ///
+    /// Returns `None` if no number is available, in which case the alert is numbered later.
     fn allocate(&self, alert: RecordId, now: WallMs) -> Option<String>;
 }
 
-/// What a peer asks for.
+/// A catch-up request from a peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[expect(missing_docs, reason = "the undocumented fields are self-explanatory")]
 pub enum Request {
-    /// A range of a log.
+    /// A request for a range of a log.
     Range(Want),
-    /// Strays of a forked log, by place and hash.
+    /// A request for strays of a forked log, identified by sequence number and hash.
     Strays { request: u32, log: LogId, items: Vec<(u64, EntryHash)> },
 }
 
 impl Request {
-    /// The most urgent is answered first.
+    /// Returns the class at which the request is scheduled. More urgent requests are served first.
     pub fn class(&self) -> Class {
         match self {
             Request::Range(want) => want.classes.response_class(),
@@ -122,45 +126,48 @@ impl Request {
     }
 }
 
-/// What has become durable, for those who read.
+/// The effects of a durable commit, to be published to lists and subscribers.
 #[derive(Debug, Default)]
 pub struct ReaderUpdate {
-    /// What lists know of the records that changed.
+    /// New list summaries of the records that changed.
     pub summaries: Vec<(RecordId, Position, Summary)>,
-    /// Records that are shown no longer.
+    /// Records that are no longer visible.
     pub hidden: Vec<RecordId>,
-    /// Records that are gone without an event.
+    /// Records that were pruned. Pruning emits no event.
     pub pruned: Vec<RecordId>,
-    /// Events, in order.
+    /// New events, in stream order.
     pub events: Vec<StoredEvent>,
-    /// What was told before the first of them may read otherwise since: a revocation took something back.
+    /// Whether these events include a retraction caused by a revocation. Cached earlier events are then stale.
     pub has_retraction: bool,
-    /// Digest, stamp and counts.
+    /// The state digest, HLC timestamp and record counts after the commit.
     pub state: StateRow,
 }
 
-/// A node without its threads.
+/// The deterministic core of a node: its replica, projector and store.
+///
+/// Create a core with [`NodeCore::start`]. Call [`NodeCore::round`] whenever an input arrives or [`NodeCore::deadline`]
+/// passes, carry out the outputs, and then call [`NodeCore::work_on_backlog`].
 pub struct NodeCore {
     me: NodeCertificate,
     replica: Replica,
     projector: Projector,
     disk: NodeDisk,
     calls: Calls,
-    /// Portions of files that wait for the end of the round.
+    /// Results of imported batches, reported at the end of the round.
     imports: BTreeMap<u64, ImportResult>,
-    /// What was found in the store for the replica, and statements for it to sign.
+    /// Replica inputs for the next round: data loaded from the store, and statements to sign.
     queued_inputs: Vec<Input>,
     backlog: Backlog,
-    /// The last round wrote a batch: there may be more to write.
+    /// Whether the last round wrote a batch, in which case the replica may have more to write.
     has_written: bool,
     outputs: Vec<Output>,
     metrics: Arc<Metrics>,
-    /// `None` where alerts have no numbers.
+    /// The serial number source, or `None` if alerts are not numbered.
     serials: Option<Arc<dyn SerialAllocator>>,
 }
 
 impl NodeCore {
-    /// The core of a node over what its store holds.
+    /// Assembles a core from components that were restored from the store.
     fn new(
         me: NodeCertificate,
         replica: Replica,
@@ -184,18 +191,20 @@ impl NodeCore {
         }
     }
 
-    /// From now on alerts that are made here get numbers.
+    /// Enables serial numbers for alerts that this node creates from now on.
     pub fn set_serial_allocator(&mut self, serials: Arc<dyn SerialAllocator>) {
         self.serials = Some(serials);
     }
 
-    /// Takes what has happened, writes what follows from it, and says what is to be done. Due when something has happened,
-    /// and at [`NodeCore::deadline`] at the latest.
+    /// Processes `inputs`, commits the resulting batch and returns the actions to carry out.
+    ///
+    /// Call this whenever an input arrives, and no later than [`NodeCore::deadline`].
     pub fn round(&mut self, now: Now, inputs: impl IntoIterator<Item = CoreInput>) -> Vec<Output> {
         let mut effects = Vec::new();
         for input in std::mem::take(&mut self.queued_inputs) {
             self.replica.handle(now, input, &mut effects);
         }
+        // Deferred operations start before new inputs, because they arrived earlier.
         self.begin_deferred(now, &mut effects);
         for input in inputs {
             match input {
@@ -213,20 +222,21 @@ impl NodeCore {
         std::mem::take(&mut self.outputs)
     }
 
-    /// Does a part of what was left for later. Called after each round, once its outputs are carried out, so that nobody
-    /// waits for it.
+    /// Performs one slice of background work and returns the actions to carry out.
+    ///
+    /// Call this after the outputs of each round have been carried out, so that background work does not delay them.
     pub fn work_on_backlog(&mut self, now: Now) -> Vec<Output> {
         self.process_backlog_steps(now);
         std::mem::take(&mut self.outputs)
     }
 
-    /// Whether an operation of a caller waits for the next round.
+    /// Returns whether a local operation has been deferred to the next round.
     #[must_use]
     pub fn has_deferred_calls(&self) -> bool {
         self.calls.has_deferred()
     }
 
-    /// When the next round is due if nothing happens.
+    /// Returns the time at which the next round is due if no input arrives.
     #[must_use]
     pub fn deadline(&self, now: Now) -> MonoMs {
         if self.has_written || !self.queued_inputs.is_empty() || self.calls.has_deferred() {
@@ -240,25 +250,25 @@ impl NodeCore {
         self.me.member
     }
 
-    /// The replica, to be asked.
+    /// Returns the replica, for queries.
     #[must_use]
     pub fn replica(&self) -> &Replica {
         &self.replica
     }
 
-    /// What readers read.
+    /// Returns the read handle for record views and events.
     #[must_use]
     pub fn views(&self) -> &Arc<Views> {
         &self.projector.views
     }
 
-    /// The incarnation in which it started.
+    /// Returns the incarnation in which the node started.
     #[must_use]
     pub fn incarnation(&self) -> IncarnationRow {
         self.projector.incarnation
     }
 
-    /// Whether all that follows from what is stored has been worked out.
+    /// Returns whether all stored entries have been projected and no erasure or pruning is in progress.
     #[must_use]
     pub fn is_caught_up(&self) -> bool {
         !self.has_written
@@ -268,35 +278,37 @@ impl NodeCore {
             && !self.backlog.pruning.is_scanning()
     }
 
-    /// Digest, stamp and counts as of the last commit.
+    /// Returns the state digest, HLC timestamp and record counts as of the last commit.
     #[must_use]
     pub fn state(&self) -> StateRow {
         self.projector.state
     }
 
-    /// Whether local writes are taken, and why not.
+    /// Returns whether local writes are accepted and, if they are not, the reason.
     #[must_use]
     pub fn health(&self) -> Health {
         self.disk.health()
     }
 
-    /// Changes without effect.
+    /// Returns the quarantine of changes that could not be applied.
     #[must_use]
     pub fn quarantine(&self) -> &Arc<Quarantine> {
         &self.projector.quarantine
     }
 
-    /// Whether and since when a write is under way, for others to see.
+    /// Returns the tracker through which other threads observe how long the current disk write has taken.
     #[must_use]
     pub fn disk_wait(&self) -> &Arc<DiskWait> {
         &self.disk.wait
     }
 
-    /// The last position of the stream, with how many entries of each log are held up to there. What of them waits for
-    /// something, and so has no position yet, is not counted as held.
+    /// Returns the last stream position, and the height of each log that the stream covers up to that position.
+    ///
+    /// A log's height stops at its first pending change, because that change has no stream position yet. Logs with
+    /// sealed entries that this node has not decrypted are omitted.
     ///
     /// # Errors
-    /// The store cannot be read.
+    /// Fails if the store cannot be read.
     pub fn position_and_heights(&self) -> Result<(Position, BTreeMap<LogId, u64>), ReadError> {
         let frontier = self.replica.frontier();
         let mut heights: BTreeMap<LogId, u64> = frontier.0.iter().map(|(log, head)| (*log, head.height)).collect();
@@ -307,24 +319,24 @@ impl NodeCore {
         Ok((Position(self.disk.next_position().0 - 1), heights))
     }
 
-    /// Whether the store takes writes.
+    /// Returns whether the store accepts writes.
     #[must_use]
     pub fn is_writable(&self) -> bool {
         self.disk.is_writable()
     }
 
-    /// Writes rows of the caller's own.
+    /// Commits rows that were prepared outside a round.
     ///
     /// # Errors
-    /// The store takes no writes.
+    /// Fails if the store is read-only or the write fails.
     pub fn commit_rows(&mut self, commit: &Commit) -> Result<(), CommitError> {
         self.disk.commit(self.projector.incarnation, commit)
     }
 
-    /// Entries that anybody found damaged are fetched again.
+    /// Asks the replica to fetch again all entries that readers have reported as corrupt.
     fn refetch_corrupt(&mut self, now: Now, effects: &mut Vec<Effect>) {
         let mut corrupt: BTreeMap<LogId, Vec<Seq>> = BTreeMap::new();
-        // A disk that cannot be read tells so elsewhere.
+        // Read errors are reported elsewhere.
         for (log, seq) in self.views().reader.take_corrupt_entries().unwrap_or_default() {
             corrupt.entry(log).or_default().push(seq);
         }

@@ -1,8 +1,10 @@
-//! What is wrong with a node and what to do: the rules, apart from how the facts are come by.
+//! Node diagnostics (`vatra doctor`) and metrics.
 //!
-//! A running node gathers its facts itself (`service::doctor`), a stopped one's are read from its directory
-//! (`stopped`); the same rules then judge both. Every finding is one sentence of what is and one of what to do,
-//! and what to do is a command that exists or a thing that a person can check.
+//! The rules are separate from data collection. A running node collects its own facts (`service::doctor`), and the
+//! facts of a stopped node are read from its directory (`stopped`). The same rules evaluate both.
+//!
+//! Each finding has a message that states the problem and a remedy. The remedy is either an existing command or
+//! something that an operator can check.
 
 pub mod disk_wait;
 mod facts;
@@ -27,14 +29,14 @@ use vatra_model::WallMs;
 
 use vatra_projection::incarnations::IncarnationInfo;
 
-/// Findings that are told; a federation in great trouble has more, which say the same.
+/// Maximum number of findings in a diagnosis. A large outage produces more, but they are repetitive.
 const FINDINGS_MAX: usize = 200;
 
-/// A node that started less than this ago may still be finding its peers, and they may still be telling it what its
-/// store lacks, in milliseconds.
+/// Grace period after startup, in milliseconds, during which a node may still be connecting to peers and learning which
+/// entries it is missing.
 const STARTUP_GRACE_MS: u64 = 15_000;
 
-/// Judges a node by its facts.
+/// Evaluates all rules against `facts`.
 pub(crate) fn diagnose(facts: &Facts) -> Diagnosis {
     let mut findings = Findings::default();
     local::check(facts, &mut findings);
@@ -59,7 +61,8 @@ pub(crate) fn diagnose(facts: &Facts) -> Diagnosis {
     diagnosis
 }
 
-/// Whether the node runs, and has had time to link with those that it is not cut off from on purpose.
+/// Returns whether the node is stopped, running, or still starting. A node is starting while it is within the grace
+/// period, has no link, and expects one.
 fn run_state(facts: &Facts) -> RunState {
     if facts.running_since.is_none() {
         return RunState::Stopped;
@@ -71,7 +74,7 @@ fn run_state(facts: &Facts) -> RunState {
     if facts.is_in_grace_period() && is_alone && expected.count() > 0 { RunState::Starting } else { RunState::Running }
 }
 
-/// What the rules found so far.
+/// The findings collected so far.
 #[derive(Debug, Default)]
 struct Findings(Vec<Finding>);
 
@@ -81,7 +84,7 @@ impl Findings {
     }
 }
 
-/// A finding about the node itself.
+/// Creates a finding without a subject or start time.
 fn finding(
     severity: IssueSeverity,
     code: &'static str,
@@ -99,7 +102,7 @@ fn finding(
     }
 }
 
-/// Builders that rules chain onto a finding.
+/// Builder methods for the optional fields of a finding.
 trait FindingExt {
     fn about(self, subject: impl ToString) -> Self;
     fn since(self, since: Option<WallMs>) -> Self;

@@ -1,4 +1,5 @@
-//! What is done to the store of a stopped node: looking into it, checking and repairing it, copying it, a new key.
+//! Offline maintenance of a node's store: inspection, integrity check, rebuild, backup, restore, cloning and key
+//! rotation.
 
 mod backup;
 mod fsck;

@@ -1,4 +1,4 @@
-//! Starting a node, and stopping it in good order.
+//! Process lifecycle of a node: startup, service manager notifications and graceful shutdown.
 
 mod api;
 pub(crate) mod logging;
@@ -50,26 +50,34 @@ pub(crate) use self::reload::Reply as ReloadReply;
 use self::repair::AutoRepair;
 use self::supervisor::start_threads;
 
-/// The driver must have done a round within this time, or the watchdog is not told that all is well.
+/// Maximum time since the driver's last round. After this, watchdog notifications stop.
 const DRIVER_STALL_TIMEOUT: Duration = Duration::from_secs(20);
-/// Threads of each of the two runtimes, one of the mesh and one of the API: neither waits for the other, and a
-/// single thread that polls its own sockets answers with fewer hand-overs than several. Everything heavy has a
-/// thread of its own.
+/// Number of worker threads in each of the two Tokio runtimes, one for the transport and one for the API.
+///
+/// Separate runtimes cannot delay each other, and a single thread that polls its own sockets needs fewer context
+/// switches than several. CPU-heavy work runs on dedicated threads.
 const RUNTIME_THREADS: usize = 1;
 
-/// Why a node serves no longer.
+/// The reason why a node stopped serving.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum StopReason {
-    /// It was told to stop.
+    /// The process received SIGTERM or SIGINT.
     Signal,
-    /// Of its store more than entries is damaged.
+    /// Store data other than entries is corrupt, so the store must be rebuilt.
     StoreCorrupt,
 }
 
-/// Runs a node until it is told to stop. `version` is that of the program, as its status tells it.
+/// Runs a node until it receives SIGTERM or SIGINT. `version` is the software version that the node's status reports.
+///
+/// Installs the global log subscriber and creates its own Tokio runtimes, so it must be called at most once and from
+/// outside a runtime. If the store needs a rebuild, the process re-executes itself.
+///
+/// # Errors
+/// Fails if the node cannot start, or if one of its threads or tasks terminates unexpectedly.
 pub fn run(config: NodeConfig, format: LogFormat, version: &'static str) -> anyhow::Result<ExitCode> {
     let log = logging::start(format, config.log_level)?;
-    // Before anything listens: callers go to other nodes meanwhile. And before signals are handled: it can be ended.
+    // Repair before listening, so that clients fail over to other nodes, and before installing signal handlers, so that
+    // a signal can still terminate the process.
     let repairs = AutoRepair::begin(&config);
     let runtime = build_runtime("vatra-mesh")?;
     let api_runtime = self::build_runtime("vatra-api")?;
@@ -97,7 +105,8 @@ async fn serve(
     api_runtime: Handle,
     mut repairs: AutoRepair,
 ) -> anyhow::Result<StopReason> {
-    // A write past a limit on the size of files would end the process; with a handler it fails like one on a full disk.
+    // By default, SIGXFSZ terminates a process that exceeds the file size limit. With a handler, the write fails as it
+    // would on a full disk.
     let _unlimited = signal(SignalKind::from_raw(rustix::process::Signal::XFSZ.as_raw()))?;
     for warning in &config.warnings {
         tracing::warn!("{warning}");
@@ -105,7 +114,7 @@ async fn serve(
     let started = Instant::now();
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
-    // From the beginning: without a handler it would end the process.
+    // Install this handler early, because SIGHUP would otherwise terminate the process.
     let hangup = signal(SignalKind::hangup())?;
     let listeners = api::bind(&config.api)?;
     let (mesh, events) = start_mesh(&config).await?;
@@ -161,7 +170,7 @@ async fn serve(
     reloader.abort();
     tracing::info!("stopping");
     if stop_reason.is_err() {
-        // Nobody works on what callers ask for any more.
+        // The driver may be gone, so fail pending requests instead of letting them wait.
         node.shared.mailbox.close();
     }
     api.stop().await;
@@ -184,7 +193,7 @@ pub(crate) async fn start_mesh(config: &NodeConfig) -> anyhow::Result<(Mesh, Mes
     vatra_transport::start(mesh).await.context("failed to start the transport (check mesh.listen in node.toml)")
 }
 
-/// A started node.
+/// A running node: its shared state, threads and tasks.
 pub(crate) struct Node {
     pub shared: Arc<DriverHandle>,
     pub mesh: Mesh,
@@ -192,10 +201,10 @@ pub(crate) struct Node {
     pub clock: Clock,
     pub store_id: StoreId,
     pub origin_rate: OriginRate,
-    /// Version and build of the program.
+    /// Software version and build.
     pub version: &'static str,
     threads: Vec<JoinHandle<()>>,
-    /// They end with the node.
+    /// Background tasks, aborted when the node stops.
     tasks: JoinSet<()>,
     faults: watch::Receiver<Option<&'static str>>,
 }
@@ -227,7 +236,7 @@ impl Node {
         })
     }
 
-    /// The driver of a node with everything it owns and shares, not yet running.
+    /// Opens the store and builds the driver and its shared state, without starting the driver thread.
     pub(crate) fn assemble(
         config: &NodeConfig,
         mesh: &Mesh,
@@ -281,14 +290,14 @@ impl Node {
         Ok((Driver::new(shared, clock, core, mesh.clone(), policy, whereabouts), store_id))
     }
 
-    /// Waits until a part of the node has ended by itself, which it only does by a fault.
+    /// Waits until a thread or task of the node terminates unexpectedly, and returns the error.
     pub(crate) async fn failed(&self) -> anyhow::Error {
         let mut faults = self.faults.clone();
         match faults.wait_for(Option::is_some).await.map(|component| *component) {
             Ok(Some(component)) => {
                 anyhow::anyhow!("{component} terminated unexpectedly; this is a bug, see the preceding log messages")
             }
-            // Every part holds a sender.
+            // Every component holds a sender, so a closed channel means that all of them have exited.
             _ => anyhow::anyhow!(
                 "all threads and tasks of the node terminated unexpectedly; this is a bug, see the preceding log \
                  messages"
@@ -296,7 +305,8 @@ impl Node {
         }
     }
 
-    /// Stops: nothing more is taken in, what was taken is written, links are drained and closed.
+    /// Shuts down gracefully: stops accepting input, commits what was already accepted, and drains and closes the
+    /// links.
     pub(crate) async fn stop(mut self) {
         self.shared.site.stop().await;
         self.shared.mailbox.close();
@@ -305,7 +315,7 @@ impl Node {
         let threads = self.threads;
         let joined = tokio::task::spawn_blocking(move || {
             for thread in threads {
-                // A thread that panicked has said so in the log.
+                // A panic has already been logged.
                 let _ = thread.join();
             }
         });
@@ -315,8 +325,9 @@ impl Node {
     }
 }
 
-/// Tells systemd that all is well, as long as the driver does its rounds, or waits for its disk: a new process would
-/// wait for that as well, and reads go on in this one.
+/// Sends systemd watchdog notifications while the driver is running rounds or is blocked on the disk.
+///
+/// A restart would not help with a stalled disk, and this process can still serve reads.
 async fn feed_watchdog(shared: Arc<DriverHandle>) {
     let Some(timeout) = sd_notify::watchdog_enabled() else { return };
     let mut ticks = tokio::time::interval(timeout / 3);
@@ -328,7 +339,7 @@ async fn feed_watchdog(shared: Arc<DriverHandle>) {
     }
 }
 
-/// Tells the service manager, where there is one.
+/// Notifies the service manager, if there is one.
 fn notify(states: &[NotifyState<'_>]) {
     if let Err(error) = sd_notify::notify(states) {
         tracing::warn!(%error, "failed to notify service manager");

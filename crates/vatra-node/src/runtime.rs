@@ -1,5 +1,8 @@
-//! The threads of a node and what they hand each other: one decides, writes and pushes, two check what comes in, two
-//! answer requests from the store, and one looks through it for damage. Each hands on by a bounded queue.
+//! The threads that drive the core in the daemon, and the queues between them.
+//!
+//! The driver thread runs the core's rounds and pushes new entries. Two ingest threads verify incoming frames, two
+//! egress threads serve catch-up requests from the store, and the scrub thread scans the store for corruption. Threads
+//! pass work through bounded queues.
 
 pub(crate) mod address_book;
 pub(crate) mod clock;

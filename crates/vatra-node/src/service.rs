@@ -1,4 +1,5 @@
-//! The node as the API sees it: writes go to the driver, reads to snapshots of the store.
+//! The node's implementation of the API's `Service` trait. Writes are submitted to the driver, and reads use store
+//! snapshots.
 
 mod administration;
 mod archive;
@@ -56,10 +57,10 @@ use crate::runtime::driver::{DriverHandle, DriverInput};
 use crate::runtime::mailbox::{Source, Urgency, Weight};
 use crate::site::PortableCursors;
 
-/// Operations of local callers with the driver at a time, of imports and of others each; further callers wait their turn.
+/// Maximum number of local changes in flight, applied separately to imports and to other calls. Further clients wait.
 const OPS_IN_FLIGHT_MAX: usize = 8_192;
 
-/// The node's side of the API.
+/// The backend of the HTTP API. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct NodeService {
     inner: Arc<Inner>,
@@ -75,27 +76,27 @@ struct Inner {
     name: String,
     site: String,
     member: MemberCode,
-    /// What the node runs with.
+    /// The active configuration.
     config: watch::Receiver<Arc<NodeConfig>>,
     reloads: mpsc::Sender<ReloadReply>,
     op_permits: Semaphore,
-    /// Apart from that, so that no alert waits for an import to make room.
+    /// Separate permits for imports, so that a large import never blocks an alert.
     import_permits: Semaphore,
-    /// How far named subscriptions have come.
+    /// Local progress of the named subscriptions.
     cursors: PortableCursors,
-    /// The generation in which each was last opened here.
+    /// The generation in which each named subscription was last opened on this node.
     opened: Mutex<BTreeMap<String, u64>>,
     store_id: StoreId,
     bundles: Arc<Bundles>,
 }
 
 impl Inner {
-    /// Who has an alert now.
+    /// Returns the active claim on an alert.
     fn claim_of(&self, alert: RecordId) -> Option<Claim> {
         self.shared.site.read(|state| state.claim(alert, wall()).cloned()).map(site::api_claim)
     }
 
-    /// Who has which alert now, of those that a reader may know of.
+    /// Returns the active claims on alerts within `clearance`.
     fn claims(&self, clearance: Tlp) -> Vec<ClaimedAlert> {
         let now = wall();
         let claims: Vec<_> = self.shared.site.read(|state| state.claims.clone().into_iter().collect());
@@ -135,7 +136,8 @@ impl NodeService {
         NodeService { inner: Arc::new(inner) }
     }
 
-    /// Has operations done, together where possible. They wait in a queue of the driver's mailbox, as one of its sources.
+    /// Submits operations to the driver's mailbox under the given urgency and source, and waits for their results. They
+    /// are committed together where possible.
     async fn call(
         &self,
         ops: Vec<LocalOp>,
@@ -150,7 +152,8 @@ impl NodeService {
             return vec![Err(shutdown_error()); count];
         };
         if count > 1 {
-            // For all that is under way: an alert that gets its number later costs a second change.
+            // Reserve serial numbers for all operations in flight, because numbering an alert later costs a second
+            // change.
             self.inner.shared.serials.reserve(OPS_IN_FLIGHT_MAX - semaphore.available_permits()).await;
         }
         if let Err(error) = self.inner.shared.disk.check() {
@@ -158,7 +161,7 @@ impl NodeService {
         }
         let (reply, response) = oneshot::channel();
         let item = DriverInput::Call { ops, options, reply };
-        // The number of waiting operations is bounded above, and so is the size of each.
+        // No byte weight is needed, because both the number and the size of operations are already bounded.
         let weight = Weight { changes, ..Weight::small(source) };
         if self.inner.shared.mailbox.try_post(urgency, weight, item).is_err() {
             let busy = ServiceError::new(ServiceErrorKind::Busy, "the node is overloaded").with_remedy("retry shortly");
@@ -175,14 +178,14 @@ impl NodeService {
         self.call(vec![op], options, (urgency, Source::LOCAL)).await.pop().unwrap_or_else(|| Err(shutdown_error()))
     }
 
-    /// Reads the store off the runtime's threads.
+    /// Runs a store read on a blocking thread.
     async fn read<T: Send + 'static>(
         &self,
         work: impl Fn(&Inner) -> anyhow::Result<T> + Send + 'static,
     ) -> Result<T, ServiceError> {
         let inner = self.inner.clone();
         let read = move || match work(&inner) {
-            // A disk that began or ceased to fail just then; what is there can be read.
+            // The engine was reopened during the read because the disk failed or recovered. Retry once.
             Err(error) if matches!(disk_error(&error), Some(EngineError::Reopened)) => work(&inner),
             result => result,
         };
@@ -476,7 +479,7 @@ impl Service for NodeService {
     }
 
     async fn export_bundle(&self, caller: &Caller, request: BundleRequest) -> Result<BundleDownload, ServiceError> {
-        // What is stricter is sealed in the bundle too.
+        // Records above TLP:GREEN remain sealed inside a bundle, so green clearance is sufficient.
         if caller.clearance() < Tlp::Green {
             let detail = format!(
                 "a bundle contains alerts up to tlp:green, but the token is only cleared for {}",
@@ -507,7 +510,7 @@ fn call_options(caller: &Caller, IfMatch(versions): IfMatch) -> CallOptions {
     CallOptions { clearance: caller.clearance(), versions }
 }
 
-/// What the store's disk did to a read, unless what was read is damaged.
+/// Returns the engine error behind `error`, unless it reports corrupt data rather than a disk failure.
 fn disk_error(error: &anyhow::Error) -> Option<&EngineError> {
     let mut causes = error.chain().filter_map(|cause| cause.downcast_ref::<EngineError>());
     causes.find(|error| !matches!(error, EngineError::Corrupt { .. }))

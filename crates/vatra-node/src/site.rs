@@ -1,4 +1,5 @@
-//! This node's part in its site: what the agreement of the site's nodes needs of this one, and what it gives.
+//! Integration with the site's Raft group, which replicates serial numbers, claims and named subscriptions among the
+//! nodes of one site.
 
 mod cursors;
 mod host;
@@ -18,18 +19,18 @@ use self::serials::year_and_minute;
 use crate::runtime::clock::wall;
 use crate::runtime::driver::DriverHandle;
 
-/// Takes part in the agreement of a node's site.
+/// Starts this node's member of the site's Raft group.
 pub(crate) fn start(host: SiteHost, incarnation: IncarnationRow, reader: &Reader) -> anyhow::Result<Arc<Site>> {
     let key = host.me.key;
-    // A store that was lost or put back does not know which numbers it gave out. Hardly a site makes an alert a minute, so
-    // the minute of the year is past them.
+    // A lost or restored store does not know which serial numbers it issued. Sites rarely create more than one alert
+    // per minute on average, so the current minute of the year is a safe lower bound.
     let is_first = incarnations::read(reader)?.len() <= 1;
     let history =
         StoreHistory { incarnation: incarnation.number, serials_from: (!is_first).then(|| year_and_minute(wall())) };
     Ok(Arc::new(Site::start(Arc::new(host), key, history)))
 }
 
-/// Those who follow the state of the node hear when somebody else has an alert than before.
+/// Notifies subscribers of node state whenever a claim changes.
 pub(crate) async fn forward_claim_changes(node: Arc<DriverHandle>) {
     let mut claims = node.site.claim_changes();
     while claims.changed().await.is_ok() {

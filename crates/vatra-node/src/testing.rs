@@ -1,4 +1,4 @@
-//! Directories of nodes that know each other, for tests.
+//! Test support: creates the directories of a small federation of nodes.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -10,13 +10,15 @@ use crate::config::directory::{NodePlan, PeerAddition, add_peers, create_private
 use crate::config::keys::{Key, KeyKind, Purpose};
 use crate::config::{EngineKind, PeerSource};
 
-/// The file of a member's root key in a lab.
+/// Returns the path of a member's root key in a lab.
 pub(crate) fn root_key(lab: &Path, member: &str) -> PathBuf {
     lab.join(format!("{member}.root.key"))
 }
 
-/// Makes a lab with one node for each member, `ua-1` and so on, and gives their directories. Node i listens at
-/// `first_port + 2i` and serves its API at the next port. Neighbours list each other, unless peers are those of the charter.
+/// Creates a lab with one node per member (`ua-1` and so on) and returns the node directories.
+///
+/// Node `i` listens on port `first_port + 2i` and serves its API on the next port. With `PeerSource::Listed`, adjacent
+/// nodes list each other as peers.
 pub(crate) fn lab(lab: &Path, members: &[&str], first_port: u16, peers: PeerSource) -> Vec<PathBuf> {
     create_private_dir(lab).expect("lab directory is created");
     let codes: Vec<MemberCode> = members.iter().map(|code| code.parse().expect("member code is valid")).collect();

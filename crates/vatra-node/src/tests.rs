@@ -1,4 +1,4 @@
-//! Two nodes in one process, over real links and real stores, driven below the API.
+//! Integration tests with two nodes in one process. They use real links and stores but bypass the HTTP API.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -24,26 +24,26 @@ pub(super) async fn start(dir: &Path) -> Node {
 }
 
 async fn start_with(config: NodeConfig) -> Node {
-    // The socket of a node that was stopped in this process lives until its connections have drained.
+    // The socket of a node that was stopped in this process stays bound until its connections have drained.
     wait_until("the port is free", || std::net::UdpSocket::bind(config.mesh.listen).is_ok()).await;
     let (mesh, events) = start_mesh(&config).await.expect("transport starts");
     let node = Node::start(&config, mesh, events, &mut Registry::default()).expect("node starts");
     node.shared.serials.wait_for_first_block().await;
-    // An alert that got its number late would be two changes.
+    // Reserve serial numbers up front, because numbering an alert later would add a second change.
     node.shared.serials.reserve(1_000).await;
     node
 }
 
-/// A directory with a lab of two members in it, and what their links need.
+/// Creates a temporary directory with a two-member lab, and installs the TLS crypto provider.
 pub(super) fn lab_directory() -> tempfile::TempDir {
-    // Another test may have installed it.
+    // Another test may already have installed it.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let dir = tempfile::tempdir().expect("temporary directory is created");
     lab(dir.path());
     dir
 }
 
-/// A lab of two members on free ports.
+/// Creates a two-member lab on free ports.
 fn lab(dir: &Path) {
     let free = |port: u16| {
         std::net::UdpSocket::bind(("127.0.0.1", port)).is_ok()
@@ -110,7 +110,7 @@ async fn flood_is_throttled_without_losing_entries() {
 async fn two_nodes_converge() {
     let dir = lab_directory();
     if cfg!(feature = "sled") {
-        // Engines may differ from node to node: what they show must not.
+        // Nodes with different storage engines must still converge.
         let file = dir.path().join("lab/lt-1/node.toml");
         let text = std::fs::read_to_string(&file).expect("lab node configuration is readable");
         assert!(text.contains("engine = \"redb\""));

@@ -1,4 +1,4 @@
-//! The thread that writes a running node's acts, so that no request and no round waits for that file.
+//! Background writer for the audit log, so that requests and core rounds never block on the log file.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,11 +11,12 @@ use vatra_api::AuditEvent;
 
 use crate::runtime::clock::wall;
 
-/// Acts that wait; more are counted, and a line says how many.
+/// Maximum number of queued items. Further events are dropped, and their count is recorded in the log.
 const QUEUE_MAX: usize = 16_384;
-/// Time in which acts gather. Like ones of one caller then make one line, so that a flood does not push the past out.
+/// Batching interval. Similar events from one client within a batch are merged into one line, so that a flood of
+/// requests cannot rotate older events out of the log.
 const BATCH_INTERVAL: Duration = Duration::from_millis(200);
-/// Longest wait for the disk: an operator must be able to heal a cut while it hangs.
+/// Maximum time that a flush waits for the disk. An operator must be able to heal a link cut even while the disk hangs.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
 
 enum Item {
@@ -23,7 +24,7 @@ enum Item {
     Flush(oneshot::Sender<()>),
 }
 
-/// The thread ends when this is dropped.
+/// Handle to the audit writer thread. The thread exits when the handle is dropped.
 pub(crate) struct AuditWriter {
     queue: mpsc::SyncSender<Item>,
     lost: Arc<AtomicU64>,
@@ -54,6 +55,7 @@ impl AuditWriter {
                         }
                     }
                 }
+                // Dropping the senders wakes the tasks that are waiting in `flush`.
                 drop(flush_waiters);
                 thread::park_timeout(BATCH_INTERVAL);
             }
@@ -67,7 +69,7 @@ impl AuditWriter {
         }
     }
 
-    /// Acts that are missing, and of which the log does not say so yet.
+    /// Returns the number of dropped events whose loss has not been recorded in the log yet.
     pub(crate) fn lost(&self) -> u64 {
         self.lost.load(Ordering::Relaxed)
     }
@@ -76,7 +78,7 @@ impl AuditWriter {
         let (done, flushed) = oneshot::channel();
         if self.queue.try_send(Item::Flush(done)).is_ok() {
             self.thread.unpark();
-            // The thread tells of a failure.
+            // The writer thread logs failures.
             let _ = tokio::time::timeout(FLUSH_TIMEOUT, flushed).await;
         }
     }

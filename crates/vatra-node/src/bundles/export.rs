@@ -1,7 +1,7 @@
-//! Writing a bundle: which entries, in which order, straight from the store.
+//! Bundle export: selects the entries that the receiver is missing and streams them from the store, most urgent first.
 //!
-//! How far each log goes is fixed when the plan is made. Entries below that never change, so no snapshot is kept
-//! open while a slow caller takes the file.
+//! The range of each log is fixed when the export is planned. Entries in that range are immutable, so no snapshot has
+//! to stay open while a slow client downloads the file.
 
 use std::collections::BTreeSet;
 use std::io::{self, ErrorKind, Write};
@@ -25,47 +25,48 @@ use super::{Bundles, store_read_error};
 use crate::core::LogInventory;
 use crate::runtime::clock::wall;
 
-/// Bytes that are handed to the caller at once.
+/// Number of bytes to buffer before a chunk is sent to the client.
 const CHUNK_BYTES: usize = 128 * 1024;
-/// Stored entries that are read at once.
+/// Limits for one read from the store.
 const PAGE: PageLimits = PageLimits { rows_max: 1024, bytes_max: 1 << 20 };
-/// What goes into the file first: who gets to read only its beginning has the urgent part.
+/// Classes in the order in which they are written, so that the beginning of a file contains the urgent entries.
 const PASSES: [&[Class]; 3] = [&[Class::Flash], &[Class::Priority], &[Class::Routine, Class::Bulk]];
 
-/// What the receiver is taken to hold.
+/// The entries that the receiver is assumed to have already.
 enum Baseline {
-    /// Nothing.
+    /// No entries. The bundle is a full export.
     Empty,
-    /// What a receipt or frontier file says.
+    /// The frontier from a receipt or frontier file.
     Frontier(Frontier),
-    /// What every node of a member has told.
+    /// The heights that every node of a member has reported.
     Member(LogInventory),
 }
 
-/// A bundle that is yet to be written.
+/// The manifest and log ranges of a bundle that has not been written yet.
 pub(crate) struct ExportPlan {
     manifest: Manifest,
     charter: Vec<u8>,
     logs: Vec<PlannedLog>,
-    /// Entries at most; damaged ones are left out.
+    /// Upper bound on the number of entries. Corrupt entries are skipped.
     pub(crate) entries_max: u64,
 }
 
 struct PlannedLog {
     id: LogId,
     descriptor: LogDescriptor,
-    /// The first place that is written.
+    /// First sequence number to export.
     from: u64,
-    /// The place past the last.
+    /// End of the range (exclusive).
     to: u64,
-    /// The proof of its fork, if the receiver may not know all of it.
+    /// The log's fork proof, included if the receiver may be missing entries of the fork.
     fork: Option<ForkProof>,
-    /// Where a revocation ends it: what is kept past that is evidence, and stays here.
+    /// The point at which a revocation ends the log. Later entries are kept only as local evidence and are not
+    /// exported.
     end: Option<LogEnd>,
 }
 
 impl PlannedLog {
-    /// Whether an entry of the log is written.
+    /// Returns whether the packed entry `bytes` has one of `classes` and is not cut off by a revocation.
     fn includes(&self, bytes: &[u8], classes: &[Class]) -> anyhow::Result<bool> {
         let (header, hash) = unpack_header(bytes)?;
         Ok(classes.contains(&header.class) && self.end.is_none_or(|end| end.covers(header.seq, hash)))
@@ -73,7 +74,7 @@ impl PlannedLog {
 }
 
 impl Bundles {
-    /// Works out what a bundle is to hold.
+    /// Computes the manifest and the range of each log for an export request.
     pub(crate) fn plan_export(&self, request: &BundleRequest) -> Result<ExportPlan, ServiceError> {
         let trust = self.trust();
         let inventory = self.inventory(None)?;
@@ -87,7 +88,7 @@ impl Bundles {
         let mut logs = Vec::new();
         let mut ranges = Vec::new();
         for id in &inventory.logs {
-            // A log without an entry has no descriptor in the store.
+            // An empty log has no descriptor in the store.
             let Some(descriptor) = self.shared.views.origins.descriptor(id) else { continue };
             let head = inventory.frontier.head(id);
             let end = self.shared.views.origins.end_of(id);
@@ -126,7 +127,8 @@ impl Bundles {
         self.inventory(Some(member))
     }
 
-    /// The frontier in a receipt, if its giver is another one of us.
+    /// Verifies a receipt or frontier file and returns its frontier. The signer must be another admitted node of this
+    /// federation.
     fn verified_frontier(&self, trust: &Trust, bytes: &Bytes) -> Result<Frontier, ServiceError> {
         let invalid = |detail: String| ServiceError::new(ServiceErrorKind::Invalid, detail).with_field("since");
         let signed = SignedReceipt::open(bytes).map_err(|error| {
@@ -154,7 +156,7 @@ impl Bundles {
         Ok(receipt.frontier.clone())
     }
 
-    /// Writes a planned bundle piece by piece, until it is whole or nobody takes it any more.
+    /// Streams a planned bundle to `chunks` until the bundle is complete or the receiver is dropped.
     pub(crate) fn export(&self, plan: &ExportPlan, chunks: mpsc::Sender<BundleChunk>) {
         let out = ChunkWriter { chunks: chunks.clone(), buffer: BytesMut::new() };
         match self.write(plan, out) {
@@ -164,7 +166,8 @@ impl Bundles {
             }
             Err(error) if is_broken_pipe(&error) => tracing::info!("bundle export cancelled by client"),
             Err(error) => {
-                // Without its end the file is no bundle; the refusal breaks the answer off.
+                // Sending the error aborts the HTTP response. The partial file has no trailer and is therefore not a
+                // valid bundle.
                 let _ = chunks.blocking_send(Err(store_read_error(&error)));
             }
         }
@@ -176,7 +179,8 @@ impl Bundles {
         let mut packer = Packer::new();
         let proofs: Vec<ForkProof> = plan.logs.iter().filter_map(|log| log.fork.clone()).collect();
         writer.add_fork_proofs(&proofs)?;
-        // Statements go first: without them an importer refuses the entries that lack changes.
+        // Write erasure and pruning statements first. Without them, the importer rejects entries whose changes have
+        // been removed.
         let (views, mut statement_signatures) = (&self.shared.views, BTreeSet::new());
         for by in views.origins.erasure_ledger().iter().flat_map(|(_, dropped)| dropped.statements()) {
             let log = plan.logs.iter().find(|log| log.id == by.log && by.seq.0 >= log.from);
@@ -206,7 +210,7 @@ impl Bundles {
     }
 }
 
-/// Adds the entries of these classes of a log's range.
+/// Adds the entries in the log's planned range that have one of `classes`.
 fn write_log(
     reader: &Reader,
     packer: &mut Packer,
@@ -233,7 +237,8 @@ fn write_log(
     Ok(())
 }
 
-/// Adds the entries past a fork that are kept beside their log; the others stand in its range.
+/// Adds the strays that are stored separately from their log. Other entries past the fork are covered by the log's
+/// range.
 fn write_strays(
     reader: &Reader,
     packer: &mut Packer,
@@ -250,8 +255,10 @@ fn write_strays(
     Ok(())
 }
 
-/// The places of a log that a bundle holds: what the receiver is not known to hold, to the last that is held here.
-/// Heights past the place of a fork say nothing: they may be of another branch.
+/// Returns the half-open range of sequence numbers to export, from the first entry that the receiver may be missing to
+/// the last entry stored here.
+///
+/// Heights beyond `fork_seq` are ignored, because they may refer to another branch of the fork.
 fn export_range(
     reader: &Reader,
     log: LogId,
@@ -266,12 +273,12 @@ fn export_range(
         Baseline::Frontier(theirs) => {
             let theirs = theirs.head(&log);
             match theirs.height {
-                // What lies past a fork is part of what is level.
+                // The head of a forked log covers its strays, so equal heads mean that nothing is missing.
                 _ if theirs == head && fork_seq != u64::MAX => to,
                 height if theirs == head => height,
                 height if height > head.height => height.min(fork_seq),
                 height if contains_head(reader, log, theirs)? => height,
-                // A log that has grown apart is sent whole: the receiver finds where.
+                // The logs have diverged. Send the whole log, so that the receiver can locate the fork.
                 _ => 0,
             }
         }
@@ -279,7 +286,7 @@ fn export_range(
     Ok((from.min(to), to))
 }
 
-/// Whether what is held here contains what somebody else holds.
+/// Returns whether the local copy of `log` contains the head `theirs`.
 fn contains_head(reader: &Reader, log: LogId, theirs: Head) -> anyhow::Result<bool> {
     let Some(last) = theirs.height.checked_sub(1) else { return Ok(true) };
     let Some(bytes) = reader.entry(log, Seq(last))? else { return Ok(false) };
@@ -287,7 +294,7 @@ fn contains_head(reader: &Reader, log: LogId, theirs: Head) -> anyhow::Result<bo
     Ok(hash == theirs.head)
 }
 
-/// Cuts what is written into pieces for the caller.
+/// A [`Write`] adapter that buffers output and sends it to the client in chunks.
 struct ChunkWriter {
     chunks: mpsc::Sender<BundleChunk>,
     buffer: BytesMut,

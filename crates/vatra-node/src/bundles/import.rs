@@ -1,5 +1,5 @@
-//! Taking a bundle in: all of it is checked before any of it is applied, and what is applied goes the way of a
-//! peer's entries.
+//! Bundle import in two phases: the whole file is verified first, and only then are its entries submitted to the driver
+//! like entries from a peer.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -24,29 +24,30 @@ use crate::runtime::driver::DriverInput;
 use crate::runtime::mailbox::{Source, Urgency, Weight};
 use crate::service::shutdown_error;
 
-/// Entries that the driver gets at once: it takes alerts of local callers in between.
+/// Maximum number of entries per batch. The driver handles local alerts between batches.
 const BATCH_ENTRIES_MAX: usize = 256;
-/// Bytes of changes after which a portion is full.
+/// Total size of changes at which a batch is full.
 const BATCH_BYTES_MAX: usize = 512 * 1024;
-/// Portions that the driver works on while more are read.
+/// Maximum number of batches that have been submitted to the driver but have not completed.
 const BATCHES_IN_FLIGHT_MAX: usize = 4;
-/// How often a bundle is gone through: entries that did not fit beyond a gap fit once the gap is closed.
+/// Maximum number of passes over a bundle. Entries that exceeded the limit beyond a gap are accepted by a later pass,
+/// once the gap is closed.
 const PASSES_MAX: usize = 8;
 
-/// A bundle that holds.
+/// Metadata of a bundle that has passed verification.
 struct VerifiedBundle {
     id: BundleId,
     exporter: NodeCertificate,
     created: WallMs,
-    /// The charter that counts: ours, or the bundle's that continues it.
+    /// The effective charter: the local charter, or the bundle's if it extends the local one.
     charter: Charter,
     newer_charter: Option<Vec<u8>>,
     entries: u64,
-    /// Those under which it was read.
+    /// The limits that were applied during verification.
     limits: ReadLimits,
 }
 
-/// What became of entries.
+/// Counts of imported entries by outcome.
 #[derive(Default)]
 struct Tally {
     new: u64,
@@ -71,12 +72,13 @@ impl Tally {
         self.rejected.values().map(|(count, _)| count).sum()
     }
 
-    /// Whether something did not fit that may fit now, or was not decided that is decided by now.
+    /// Returns whether another pass may accept more entries, because a gap may have closed or a fork check may have
+    /// completed.
     fn needs_another_pass(&self) -> bool {
         (self.new > 0 && self.rejected.contains_key("full")) || self.fork_suspects > 0
     }
 
-    /// What was left undecided is told among the refused: nothing of it is kept.
+    /// Counts the remaining fork suspects as rejected, because they were not stored.
     fn finalize(mut self) -> Tally {
         let suspects = std::mem::take(&mut self.fork_suspects);
         if suspects > 0 {
@@ -93,7 +95,9 @@ impl Tally {
 }
 
 impl Bundles {
-    /// Takes a bundle in. Answers when what was new is on the disk; a refusal says what was kept, if anything.
+    /// Imports a bundle and returns once its new entries are durable.
+    ///
+    /// If the import fails, the error says whether any entries were stored.
     pub(crate) fn import(
         &self,
         mut upload: BundleUpload,
@@ -129,7 +133,7 @@ impl Bundles {
         let limits = ReadLimits { inflated_bytes_max: bytes_max.saturating_mul(INFLATION_MAX) };
         let verified = self.verify(&spool, limits, progress)?;
         if let Some(bytes) = &verified.newer_charter {
-            // It goes before the entries, which may be of members that only it names.
+            // Submit the charter before the entries, which may come from members that only the newer charter lists.
             let item = DriverInput::Replica(Input::Charter { bytes: bytes.clone() });
             let weight = Weight { changes: 1, bytes: bytes.len(), source: Source::of(verified.exporter.key) };
             if !self.shared.mailbox.post(Urgency::Control, weight, item) {
@@ -166,7 +170,7 @@ impl Bundles {
         })
     }
 
-    /// Reads all of a bundle and believes it, or changes nothing.
+    /// Reads and verifies the whole bundle without changing any state.
     fn verify(
         &self,
         spool: &Spool,
@@ -197,7 +201,7 @@ impl Bundles {
         spool.reader(&keys, &self.trust().charter().founding_hash())
     }
 
-    /// Hands the entries to the driver, again while more of them fit.
+    /// Submits the entries to the driver, repeating the pass while it may accept more of them.
     fn apply(
         &self,
         spool: &Spool,
@@ -238,7 +242,7 @@ impl Bundles {
             match part {
                 BundleItem::Entries(chunk) => pass.submit_chunk(chunk)?,
                 BundleItem::Forks(proofs) => pass.submit_fork_proofs(proofs)?,
-                // Sections that this version does not know may be skipped.
+                // Optional sections that this version does not recognise are skipped.
                 BundleItem::Optional { .. } => {}
             }
             progress.send_replace(Some(BundleImportProgress { stage, done: reader.bytes_read(), total }));
@@ -247,13 +251,13 @@ impl Bundles {
     }
 }
 
-/// One time through a bundle.
+/// State of one pass over a bundle.
 struct ImportPass<'b> {
     bundles: &'b Bundles,
-    /// Who made the bundle takes turns with peers and local callers.
+    /// Mailbox source of the exporting node, which is scheduled fairly with peers and local clients.
     source: Source,
     trust: Trust,
-    /// Logs of the bundle: what the core is told of them, or why it is not told.
+    /// The bundle's logs: either the verified descriptor for the core, or the rejection reason and message.
     logs: BTreeMap<LogId, Result<CheckedLog, (&'static str, String)>>,
     in_flight: VecDeque<oneshot::Receiver<ImportResult>>,
     tally: Tally,
@@ -273,7 +277,7 @@ impl ImportPass<'_> {
                     self.tally.reject(reason, 1, example.clone());
                     continue;
                 }
-                // The reader gives out no entry of a log that was not named.
+                // Unreachable in practice: the reader only yields entries of declared logs.
                 None => continue,
             }
             if batch.is_full_before(&entry) {
@@ -284,10 +288,11 @@ impl ImportPass<'_> {
         self.submit_batch(batch)
     }
 
-    /// Proofs go before the entries that they are about. One that is known already changes nothing.
+    /// Submits fork proofs, which precede the affected entries in a bundle. Submitting a known proof has no effect.
     fn submit_fork_proofs(&mut self, proofs: Vec<ForkProof>) -> Result<(), ServiceError> {
         for proof in proofs {
-            // The reader has checked it; what this version keeps no log of, it needs no proof of either.
+            // The reader has already verified the proof. If this version does not store the log, it does not need the
+            // proof either.
             let Ok((log, fork)) = self.trust.check_fork(proof) else { continue };
             let item = DriverInput::Replica(Input::Fork { log: Box::new(log), fork: Box::new(fork) });
             let weight = Weight::small(self.source);
@@ -298,7 +303,8 @@ impl ImportPass<'_> {
         Ok(())
     }
 
-    /// Gives the driver a portion, with all that it must know of its logs: urgent portions overtake others.
+    /// Submits a batch to the driver. Each batch carries the descriptors of its logs, because urgent batches can
+    /// overtake earlier ones.
     fn submit_batch(&mut self, batch: ImportBatch) -> Result<(), ServiceError> {
         while self.in_flight.len() >= BATCHES_IN_FLIGHT_MAX {
             self.wait_for_oldest()?;
@@ -333,8 +339,10 @@ impl ImportPass<'_> {
         Ok(())
     }
 
-    /// Waits for what is under way. An empty portion is sent last, so that a bundle without entries is answered
-    /// when its charter is on the disk.
+    /// Waits for all batches in flight and returns the totals.
+    ///
+    /// Submits an empty batch first, so that the import of a bundle without entries still waits until its charter is
+    /// durable.
     fn finish(mut self) -> Result<Tally, ServiceError> {
         self.submit_batch(ImportBatch::default())?;
         while !self.in_flight.is_empty() {
@@ -344,7 +352,7 @@ impl ImportPass<'_> {
     }
 }
 
-/// Entries for the driver, in the order of the bundle and of one urgency.
+/// Consecutive bundle entries of the same urgency, submitted to the driver together.
 #[derive(Default)]
 struct ImportBatch {
     entries: Vec<Arc<CheckedEntry>>,
@@ -367,7 +375,7 @@ impl ImportBatch {
     }
 }
 
-/// The bundle is refused; nothing was changed.
+/// Converts a verification failure into an API error. No state has changed at this point.
 fn verification_error(error: &ReadError) -> ServiceError {
     if let ReadError::Io(error) = error
         && error.kind() == std::io::ErrorKind::InvalidData
@@ -385,7 +393,7 @@ fn verification_error(error: &ReadError) -> ServiceError {
     ServiceError::new(kind, format!("{error}; nothing was changed")).with_remedy(error.remedy())
 }
 
-/// The spooled copy changed under our hands, after all of it had been good.
+/// Builds the error for a spool file that became unreadable after it had passed verification.
 fn spool_corrupt_error(error: &ReadError) -> ServiceError {
     ServiceError::new(
         ServiceErrorKind::Fault,

@@ -1,4 +1,6 @@
-//! The file that holds a bundle while it is checked and applied: bounded by the cap and by what the disk can spare.
+//! Temporary file that contains an uploaded bundle while it is verified and applied.
+//!
+//! The file's size is bounded by the configured limit and by the free disk space.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufRead, BufReader, Seek, Write};
@@ -13,12 +15,12 @@ use vatra_api::{
 use vatra_seal::{SEALED_MAGIC, SealedReader, SealingKeys};
 use vatra_store::ReadOnlyReason;
 
-/// Space on the disk that neither a bundle nor a copy of the store takes: the store goes before.
+/// Disk space that is reserved for the store. Bundles and backups never use it.
 pub(crate) const RESERVED_BYTES: u64 = 256 << 20;
-/// Bytes after which the space is looked at again.
+/// Number of received bytes between checks of the free disk space.
 const SPACE_CHECK_INTERVAL_BYTES: u64 = 16 << 20;
 
-/// A received bundle; its file is gone with it.
+/// An uploaded bundle on disk. The file is deleted on drop.
 pub(super) struct Spool {
     path: PathBuf,
     file: File,
@@ -26,7 +28,7 @@ pub(super) struct Spool {
 }
 
 impl Spool {
-    /// Receives a bundle of at most `bytes_max` bytes into a file of this name, in place of one that was left over.
+    /// Writes an upload of at most `bytes_max` bytes to `path`, replacing any leftover file.
     pub(super) fn receive(
         path: &Path,
         bytes_max: u64,
@@ -68,12 +70,14 @@ impl Spool {
         Ok(Spool { path: path.to_owned(), file, bytes: 0 })
     }
 
-    /// How long the bundle is.
+    /// Returns the size of the bundle in bytes.
     pub(super) fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// The bundle from its beginning, opened if it is sealed to one of these keys in the federation with this founding hash.
+    /// Returns a reader positioned at the start of the bundle.
+    ///
+    /// A sealed bundle is decrypted with one of `keys`; `founding` is the federation's founding hash.
     pub(super) fn reader(&self, keys: &SealingKeys, founding: &[u8; 32]) -> io::Result<Box<dyn io::Read>> {
         let mut file = self.file.try_clone()?;
         file.rewind()?;

@@ -1,4 +1,4 @@
-//! Bundles of one node, below the API: what goes into them, and what of them is kept.
+//! Tests of bundle export and import on a single node, bypassing the HTTP API.
 
 use std::path::Path;
 
@@ -25,7 +25,7 @@ use crate::runtime::mailbox::{Urgency, Weight};
 use crate::testing::root_key;
 use crate::tests::{call, draft, lab_directory, start, wait_until};
 
-/// UA's node, and what a test needs to speak for LT's.
+/// A running UA node, plus the configuration of LT's node for signing test data.
 struct Fixture {
     node: Node,
     bundles: Arc<Bundles>,
@@ -42,18 +42,18 @@ impl Fixture {
         Fixture { node, bundles, lt: config("lab/lt-1"), _dir: dir }
     }
 
-    /// Works on a thread that may wait.
+    /// Runs `work` on a blocking thread.
     async fn run_blocking<T: Send + 'static>(&self, work: impl FnOnce(&Bundles) -> T + Send + 'static) -> T {
         let bundles = self.bundles.clone();
         tokio::task::spawn_blocking(move || work(&bundles)).await.expect("task does not panic")
     }
 
-    /// The entries of an export, in the order of the file.
+    /// Exports a bundle and returns its entries in file order.
     async fn export(&self, since: Option<Vec<u8>>) -> Vec<Entry> {
         self.export_all(since).await.0
     }
 
-    /// The same, and how many forks it proves.
+    /// Exports a bundle and returns its entries and the number of fork proofs.
     async fn export_all(&self, since: Option<Vec<u8>>) -> (Vec<Entry>, usize) {
         let request = BundleRequest { since: since.map(Bytes::from), receiver: None };
         let bundles = self.bundles.clone();
@@ -89,7 +89,7 @@ impl Fixture {
             .await
     }
 
-    /// A frontier file of LT's node that says this.
+    /// Returns a frontier file for `frontier`, signed by LT's node.
     fn frontier_file(&self, frontier: Frontier) -> Vec<u8> {
         let receipt = Receipt {
             founding: self.lt.charter.founding_hash(),
@@ -152,12 +152,12 @@ async fn export_orders_by_urgency_and_omits_entries_in_receiver_frontier() {
     fixture.node.stop().await;
 }
 
-/// A log of LT's node with an alert in each entry, flash but for the first.
+/// Builds a log of LT's node with one alert per entry. The first entry is routine and the others are flash.
 fn log_of_lt(config: &NodeConfig, count: usize) -> (LogDescriptor, Vec<Entry>) {
     branch_of_lt(config, count, u64::MAX)
 }
 
-/// The same log, but from some place on the other branch of a fork.
+/// Like `log_of_lt`, but diverges from that log at sequence number `fork_seq`.
 fn branch_of_lt(config: &NodeConfig, count: usize, fork_seq: u64) -> (LogDescriptor, Vec<Entry>) {
     let descriptor = LogDescriptor {
         certificate: config.certificate.encode().into(),
@@ -193,7 +193,7 @@ fn branch_of_lt(config: &NodeConfig, count: usize, fork_seq: u64) -> (LogDescrip
     (descriptor, entries)
 }
 
-/// A bundle by LT's node of these entries in this order.
+/// Builds a bundle from LT's node that contains `entries` in the given order.
 fn bundle_of_lt(config: &NodeConfig, descriptor: &LogDescriptor, entries: &[&Entry]) -> Vec<u8> {
     use sha2::{Digest, Sha256};
 
@@ -222,7 +222,7 @@ async fn import_retries_entries_over_gap_limit_after_gap_closes() {
     let fixture = Fixture::new().await;
     let count = AHEAD_ENTRIES_MAX + 40;
     let (descriptor, entries) = log_of_lt(&fixture.lt, count);
-    // Urgent ones first, as exporters do: the first entry of the log comes last.
+    // Put urgent entries first, as an exporter does, so that the first entry of the log comes last.
     let order: Vec<&Entry> = entries.iter().skip(1).chain([&entries[0]]).collect();
     let file = bundle_of_lt(&fixture.lt, &descriptor, &order);
     let intake = fixture.import(file).await.expect("bundle is valid");
@@ -263,7 +263,8 @@ async fn export_includes_both_fork_branches_and_proof() {
     let (_, other) = branch_of_lt(&fixture.lt, 5, 3);
     let file = |entries: &[Entry]| bundle_of_lt(&fixture.lt, &descriptor, &entries.iter().collect::<Vec<_>>());
     assert_eq!(fixture.import(file(&one)).await.expect("bundle is valid").new, 6);
-    // Two couriers bring what LT's node wrote in two incarnations that knew nothing of each other.
+    // The second bundle contains a conflicting branch of the same log, as if two copies of LT's node had run
+    // independently.
     let intake = fixture.import(file(&other)).await.expect("bundle is valid");
     assert_eq!((intake.entries, intake.refused), (5, 0), "{:?}", intake.reasons);
     let again = fixture.import(file(&other)).await.expect("bundle is valid");
@@ -282,7 +283,7 @@ async fn export_includes_both_fork_branches_and_proof() {
     fixture.node.stop().await;
 }
 
-/// The charter of the lab with one more epoch, which revokes LT's key after an entry of its log.
+/// Returns the lab's charter extended by an epoch that revokes LT's node key, with `last` as its last valid entry.
 fn charter_revoking_lt(config: &NodeConfig, lab: &Path, last: &Entry) -> Vec<u8> {
     let mut charter = config.charter.clone();
     let mut epoch = charter.current().clone();

@@ -1,34 +1,36 @@
-//! Whether a charter admits this node at all, said with what its operator can do about it.
+//! Check that a charter admits this node, with a remedy for each kind of failure.
 
 use thiserror::Error;
 use vatra_model::MemberCode;
 use vatra_model::certificate::SignedCertificate;
 use vatra_model::charter::{AdmitError, Charter};
 
-/// The charter does not admit this node. Nothing is lost; nobody links with it and it publishes nothing until its
-/// operator has done what [`NotAdmitted::remedy`] says.
+/// Error returned when the charter does not admit this node.
+///
+/// No data is lost, but the node cannot link or publish until the operator applies [`NotAdmitted::remedy`].
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("charter epoch {epoch} does not admit this node: {reason}")]
 pub struct NotAdmitted {
-    /// Epoch of the charter.
+    /// Current epoch of the charter.
     pub epoch: u64,
-    /// Member that the node is of, as it says.
+    /// Member named in the node's certificate.
     pub member: MemberCode,
-    /// Why not. Part of the message, so it is no source.
+    /// Reason for the rejection. It is included in the message, so it is not exposed as the error's source.
     pub reason: AdmitError,
 }
 
 impl NotAdmitted {
-    /// Looks whether a charter admits the node of a certificate.
+    /// Checks that `charter` admits the node identified by `certificate`.
     ///
     /// # Errors
-    /// It does not.
+    ///
+    /// Fails if the key is revoked, the member is unknown, or the certificate is not signed by the member's root key.
     pub fn check(charter: &Charter, certificate: &SignedCertificate) -> Result<(), NotAdmitted> {
         let (epoch, member) = (charter.current().epoch, certificate.certificate().member);
         charter.admit(certificate).map(|_| ()).map_err(|reason| NotAdmitted { epoch, member, reason })
     }
 
-    /// What to do.
+    /// Returns instructions for the operator.
     pub fn remedy(&self) -> String {
         let member = self.member;
         match self.reason {

@@ -1,19 +1,19 @@
-//! What differs between the configuration that a node runs with and the one on its disk, and what of it a running node
-//! can take over.
+//! Configuration reload: compares the running configuration with a newer one, and applies the settings that do not
+//! require a restart.
 
 use super::{ApiConfig, LimitsConfig, MeshConfig, NodeConfig};
 
-/// A key of which the two have different values.
+/// Setting that differs between two configurations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Change {
-    /// The key with its section, as `mesh.listen`.
+    /// Key including its section, such as `mesh.listen`.
     pub key: &'static str,
-    /// Whether its value is taken at a start only.
+    /// Whether the new value takes effect only after a restart.
     pub needs_restart: bool,
 }
 
 impl NodeConfig {
-    /// What a newer configuration has changed.
+    /// Returns the settings that differ in `newer`, with those that can be reloaded first.
     pub fn changes_to(&self, newer: &NodeConfig) -> Vec<Change> {
         let (limits, newer_limits) = (&self.limits, &newer.limits);
         let on_restart = [
@@ -48,7 +48,7 @@ impl NodeConfig {
             .collect()
     }
 
-    /// This configuration with what a running node can take over of a newer one.
+    /// Returns this configuration with the reloadable settings taken from `newer`.
     pub fn updated_by(&self, newer: NodeConfig) -> NodeConfig {
         NodeConfig {
             dir: self.dir.clone(),

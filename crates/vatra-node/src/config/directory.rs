@@ -1,4 +1,4 @@
-//! A node's directory: its key, the certificate for it, `node.toml` and the first token.
+//! Creation and editing of a node directory: key, certificate, `node.toml`, admin token and peers.
 
 use std::fs::{self, File};
 use std::net::SocketAddr;
@@ -20,34 +20,36 @@ use crate::config::{
     decode_certificate, read_charter, read_file,
 };
 
-/// Random bytes of a token.
+/// Number of random bytes in an API token.
 const TOKEN_BYTES: usize = 32;
-/// Largest file that holds a certificate.
+/// Maximum size of a certificate file in bytes.
 const CERTIFICATE_FILE_BYTES_MAX: usize = 16 * 1024;
 
-/// A node that is to be made.
+/// Parameters of a node directory to create.
 #[derive(Clone, Debug)]
 pub struct NodePlan {
-    /// The site.
+    /// Site name.
     pub site: String,
-    /// The node's name.
+    /// Node name.
     pub node: String,
-    /// UDP address that it listens on.
+    /// UDP address to listen on for links.
     pub mesh: SocketAddr,
-    /// TCP address that its API is served on.
+    /// TCP address to serve the API on.
     pub api: SocketAddr,
-    /// With whom it links.
+    /// Source of the node's peers.
     pub peers: PeerSource,
-    /// Charter to put beside the configuration, as encoded.
+    /// Encoded charter to install, if one is available.
     pub charter: Option<Vec<u8>>,
-    /// Whether its keys are meant or made for a lab.
+    /// Whether the node's key is for production or for a lab.
     pub purpose: Purpose,
-    /// What keeps its store.
+    /// Storage engine.
     pub engine: EngineKind,
 }
 
 impl NodePlan {
-    /// Makes the node's directory. Nothing is written if any of its files exists.
+    /// Creates the node directory and returns the node's certificate, signed by `root`.
+    ///
+    /// Writes nothing if any of the node's files already exists.
     pub fn create(
         &self,
         dir: &Path,
@@ -64,7 +66,7 @@ impl NodePlan {
             node: self.node.clone(),
             key: NodeKey(key.public()),
             not_before: now,
-            // Grows with time, so that a renewed certificate replaces the one before it.
+            // Use the time as the serial number, so that a renewed certificate supersedes the previous one.
             serial: now.0,
         };
         let certificate = certificate.sign(&root.secret())?;
@@ -77,7 +79,7 @@ impl NodePlan {
         Ok(certificate)
     }
 
-    /// Refuses what could not be made, before anything is written.
+    /// Validates the plan and checks that none of the node's files exists, without writing anything.
     pub fn check(&self, dir: &Path) -> anyhow::Result<()> {
         let path = |name: &str| dir.join(name);
         ensure_absent(&[path(CONFIG_FILE), path(KEY_FILE), path(ADMIN_TOKEN_FILE), path(CHARTER_FILE)])?;
@@ -123,11 +125,11 @@ impl NodePlan {
     }
 }
 
-/// Gives a stopped node a new key with a certificate for it; the old key's file is gone then.
+/// Generates and certifies a new key for a stopped node, and deletes the old key file.
 pub fn replace_key(dir: &Path, config: &NodeConfig, root: &Key, now: WallMs) -> anyhow::Result<SignedCertificate> {
     let _lock = lock_files(dir)?;
     let file = ConfigFile::read(dir)?;
-    // The configuration names the file, so that key and certificate change in one step.
+    // Use a new file name, so that one atomic write of `node.toml` switches both the key and the certificate.
     let name = format!("node-{}.key", now.0);
     let key = Key::create(&dir.join(&name), KeyKind::Node, config.key.purpose())?;
     let previous = config.certificate.certificate();
@@ -142,25 +144,25 @@ pub fn replace_key(dir: &Path, config: &NodeConfig, root: &Key, now: WallMs) -> 
     Ok(certificate)
 }
 
-/// A token that nobody else has.
+/// Generates a random 256-bit API token, encoded as URL-safe base64.
 pub fn random_token() -> anyhow::Result<String> {
     let mut bytes = [0; TOKEN_BYTES];
     getrandom::fill(&mut bytes).context("failed to generate random bytes")?;
     Ok(BASE64_URL_SAFE_NO_PAD.encode(bytes))
 }
 
-/// A peer that is to be added to a node's configuration.
+/// Peer to add to a node's configuration.
 #[derive(Clone, Debug)]
 pub struct PeerAddition {
-    /// Who it is.
+    /// Node certificate of the peer.
     pub certificate: SignedCertificate,
-    /// Where it listens.
+    /// UDP address of the peer.
     pub address: DialAddress,
-    /// Whether to dial it.
+    /// Whether this node dials the peer.
     pub dial: bool,
 }
 
-/// Adds peers to a node's configuration, which is otherwise kept to the byte, comments included.
+/// Appends peers to `node.toml`, preserving the rest of the file, including comments.
 pub fn add_peers(dir: &Path, peers: &[PeerAddition]) -> anyhow::Result<()> {
     let file = ConfigFile::read(dir)?;
     let own = file.identity()?.certificate.certificate().key;
@@ -181,7 +183,9 @@ pub fn add_peers(dir: &Path, peers: &[PeerAddition]) -> anyhow::Result<()> {
     write_peers(dir, text, own)
 }
 
-/// Adds one peer, or gives one that is there another address; a charter beside the configuration must admit it.
+/// Adds a peer, or updates the existing peer with the same key.
+///
+/// If the node directory has a charter, that charter must admit the peer.
 pub fn add_peer(dir: &Path, peer: PeerAddition) -> anyhow::Result<()> {
     let _lock = lock_files(dir)?;
     let file = ConfigFile::read(dir)?;
@@ -201,7 +205,7 @@ pub fn add_peer(dir: &Path, peer: PeerAddition) -> anyhow::Result<()> {
     }
 }
 
-/// Gives a peer that the configuration has another address, or has it dialled or not.
+/// Sets the address and dial flag of an existing peer.
 pub fn set_peer(dir: &Path, key: NodeKey, address: &DialAddress, dial: bool) -> anyhow::Result<()> {
     let _lock = lock_files(dir)?;
     let file = ConfigFile::read(dir)?;
@@ -213,7 +217,7 @@ pub fn set_peer(dir: &Path, key: NodeKey, address: &DialAddress, dial: bool) -> 
     write_peers(dir, text.context("the peer was removed by another command")?, own)
 }
 
-/// Takes a peer out of the configuration, which is otherwise kept to the byte.
+/// Removes a peer from `node.toml`, preserving the rest of the file.
 pub fn remove_peer(dir: &Path, peer: &NodeCertificate) -> anyhow::Result<()> {
     let _lock = lock_files(dir)?;
     let file = ConfigFile::read(dir)?;
@@ -225,19 +229,19 @@ pub fn remove_peer(dir: &Path, peer: &NodeCertificate) -> anyhow::Result<()> {
     write_peers(dir, text, own)
 }
 
-/// What stands above the section of a peer.
+/// Returns the comment line written above a peer's table.
 fn peer_comment(peer: &NodeCertificate) -> String {
     format!("# {} of {}", peer.node, peer.member)
 }
 
-/// Writes a configuration whose peers are acceptable.
+/// Validates the peers in `text`, then atomically replaces `node.toml` with it.
 fn write_peers(dir: &Path, text: String, own: NodeKey) -> anyhow::Result<()> {
     let path = dir.join(CONFIG_FILE);
     ConfigFile::parse(path.clone(), text.clone())?.peers(own)?;
     replace_file(&path, text.as_bytes()).with_context(|| path.display().to_string())
 }
 
-/// A certificate as text to hand to the operators of other nodes.
+/// Formats a certificate as a text file for the operators of other nodes.
 pub fn certificate_text(certificate: &SignedCertificate, mesh: SocketAddr) -> String {
     let certified = certificate.certificate();
     format!(
@@ -250,7 +254,7 @@ pub fn certificate_text(certificate: &SignedCertificate, mesh: SocketAddr) -> St
     )
 }
 
-/// Reads a certificate that another operator handed over.
+/// Reads a certificate file in the format of [`certificate_text`].
 pub fn read_certificate(path: &Path) -> anyhow::Result<SignedCertificate> {
     let file_name = || path.display().to_string();
     let bytes = read_file(path, CERTIFICATE_FILE_BYTES_MAX).with_context(file_name)?;
@@ -270,12 +274,12 @@ pub fn read_certificate(path: &Path) -> anyhow::Result<SignedCertificate> {
     decode_certificate(line).map_err(|problem| anyhow::anyhow!("{}: {message} ({problem})", file_name()))
 }
 
-/// Makes a directory and its parents, open to its owner only; an existing one is kept as it is.
+/// Creates a directory and its parents, accessible only to the owner. An existing directory is left unchanged.
 pub fn create_private_dir(dir: &Path) -> anyhow::Result<()> {
     vatra_store::create_private_dir(dir).with_context(|| dir.display().to_string())
 }
 
-/// Refuses if any of these files exists, before anything is written.
+/// Fails if any of `paths` exists. Call this before writing any of them.
 pub fn ensure_absent(paths: &[PathBuf]) -> anyhow::Result<()> {
     for path in paths {
         let exists = path.try_exists().with_context(|| path.display().to_string())?;
@@ -284,7 +288,8 @@ pub fn ensure_absent(paths: &[PathBuf]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Keeps other commands from changing the files of a node directory until the value is dropped.
+/// Locks a node directory against edits by other commands until the returned file is dropped. Fails if it is already
+/// locked.
 pub fn lock_files(dir: &Path) -> anyhow::Result<File> {
     let dir_name = || dir.display().to_string();
     let lock = File::open(dir).with_context(dir_name)?;

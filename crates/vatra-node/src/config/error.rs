@@ -1,4 +1,4 @@
-//! What is wrong with a configuration, said so that it can be corrected at once.
+//! Configuration errors, which give the location of the problem and the expected values.
 
 use std::io;
 use std::path::PathBuf;
@@ -6,69 +6,69 @@ use std::path::PathBuf;
 use thiserror::Error;
 use vatra_model::charter::CharterError;
 
-/// A configuration that cannot be used. Nothing was changed; correct it and try again.
+/// Error from loading or validating a node's configuration. No files have been changed.
 #[derive(Debug, Error)]
 #[expect(missing_docs, reason = "the undocumented fields are self-explanatory")]
 pub enum ConfigError {
-    /// The directory is no node's.
+    /// The directory has no `node.toml`.
     #[error(
         "{} not found, so this is not a node directory; create one with `vatra node init`, or select another \
              with --dir",
         file.display()
     )]
     NoNode {
-        /// The configuration that it lacks.
+        /// Path of the missing configuration file.
         file: PathBuf,
     },
-    /// The file cannot be read.
+    /// The file could not be read.
     #[error("failed to read {}", file.display())]
     Read {
         file: PathBuf,
         #[source]
         source: io::Error,
     },
-    /// The file is no TOML, or has an unknown, missing or wrongly typed key.
+    /// The file is not valid TOML, or has a key that is unknown, missing or of the wrong type.
     #[error("{}:{line}: {message}", file.display())]
     Parse {
         file: PathBuf,
-        /// Line, from 1.
+        /// One-based line number.
         line: usize,
-        /// The key, its value and what is allowed.
+        /// Description that includes the key, its value and the expected values.
         message: String,
     },
-    /// A value that is not allowed.
+    /// A setting has an invalid value.
     #[error("{}:{line}: {key} = {value}: {allowed}", file.display())]
     Value {
         file: PathBuf,
-        /// Line, from 1.
+        /// One-based line number.
         line: usize,
-        /// The key with its section.
+        /// Key including its section.
         key: String,
-        /// The value as written, shortened.
+        /// Value as written in the file, possibly truncated.
         value: String,
         allowed: String,
     },
-    /// The node was not given a charter yet.
+    /// No charter has been installed yet.
     #[error(
         "{} not found: the node needs its federation's charter; install it with `vatra join accept FILE --dir {}`",
         file.display(),
         dir.display()
     )]
     NoCharter {
-        /// The file that is missing.
+        /// Path of the missing charter file.
         file: PathBuf,
-        /// The node's directory.
+        /// Node directory.
         dir: PathBuf,
     },
-    /// The file is of another kind than the one that is needed.
+    /// The file is of the wrong kind, such as a draft instead of a charter.
     #[error("{} is {found}; expected {expected}", file.display())]
     Kind {
         file: PathBuf,
         found: String,
-        /// What is needed, and where it comes from.
+        /// Expected kind of file, and how to obtain it.
         expected: &'static str,
     },
-    /// The charter file does not hold.
+    /// The charter file is malformed or fails verification.
     #[error("{} is not a valid charter", file.display())]
     Charter {
         file: PathBuf,
@@ -77,16 +77,16 @@ pub enum ConfigError {
     },
 }
 
-/// Most characters of a value that are shown.
+/// Maximum number of characters of a value shown in an error.
 const VALUE_CHARS_SHOWN_MAX: usize = 60;
 
 impl ConfigError {
-    /// The error of a parser, with the key and value that its span points at.
+    /// Converts a TOML parser error, adding the key and value that its span points to.
     pub(super) fn from_toml(file: PathBuf, text: &str, error: &toml::de::Error) -> ConfigError {
         let start = error.span().map_or(0, |span| span.start);
         let location = SourceLocation::of(text, start);
         let message = error.message().replace('\n', " ");
-        // The parser names types of ours; people are told what to write.
+        // Replace the parser's type names with the TOML syntax that the operator must write.
         let message = message.replace("expected a boolean", "expected true or false, without quotes");
         let message = message.replace("expected a string", "expected a quoted string");
         let description = match (&location.key, &location.value) {
@@ -99,7 +99,7 @@ impl ConfigError {
     }
 }
 
-/// A value as written, cut to one short line.
+/// Shortens a value to one line of printable text, for use in an error message.
 pub(super) fn abbreviate(value: &str) -> String {
     let mut text: String = value.trim().chars().take(VALUE_CHARS_SHOWN_MAX).map(printable).collect();
     if value.trim().chars().count() > VALUE_CHARS_SHOWN_MAX {
@@ -112,12 +112,12 @@ fn printable(character: char) -> char {
     if character.is_control() { ' ' } else { character }
 }
 
-/// Line of a byte offset, from 1.
+/// Returns the one-based line number of a byte offset.
 pub(super) fn line_of(text: &str, offset: usize) -> usize {
     1 + text.bytes().take(offset).filter(|&byte| byte == b'\n').count()
 }
 
-/// Where in the file an offset points.
+/// Line, section, key and value at a byte offset in a configuration file.
 struct SourceLocation {
     line: usize,
     section: String,

@@ -1,4 +1,4 @@
-//! `node.toml` as written: its form, its defaults, and each value parsed with its place in the file.
+//! Parsing of `node.toml`: schema, defaults, and validation with source locations.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -26,19 +26,19 @@ use super::{
 };
 use crate::config::keys::Purpose;
 
-/// Most peers of one node.
+/// Maximum number of configured peers.
 const PEERS_MAX: usize = 256;
-/// What an address may be.
+/// Error message for an invalid socket address.
 const EXPECTED_ADDRESS: &str = "expected an IP address and a non-zero port, such as 127.0.0.1:4100 or [::1]:4100";
 
-/// A configuration file whose form is right; its values are parsed on request.
+/// `node.toml` with a valid structure. Each accessor validates its own values.
 #[derive(Debug)]
 pub struct ConfigFile {
     source: Source,
     raw: Raw,
 }
 
-/// Section `[node]`, parsed.
+/// Validated contents of the `[node]` section.
 #[derive(Debug)]
 pub struct Identity {
     pub name: String,
@@ -144,7 +144,7 @@ struct RawLog {
 }
 
 impl ConfigFile {
-    /// Reads the configuration of a node directory.
+    /// Reads the `node.toml` of a node directory and checks its structure.
     pub fn read(dir: &Path) -> Result<ConfigFile, ConfigError> {
         let path = dir.join(CONFIG_FILE);
         let source = Source::read(&path).map_err(|error| match error.kind() {
@@ -154,23 +154,23 @@ impl ConfigFile {
         Ok(ConfigFile { raw: source.deserialize()?, source })
     }
 
-    /// Checks the form of a configuration text; `path` is for messages.
+    /// Parses configuration text and checks its structure. `path` is used only in error messages.
     pub fn parse(path: PathBuf, text: String) -> Result<ConfigFile, ConfigError> {
         let source = Source { path, text };
         Ok(ConfigFile { raw: source.deserialize()?, source })
     }
 
-    /// The text of the file.
+    /// Returns the text of the file.
     pub fn text(&self) -> &str {
         &self.source.text
     }
 
-    /// Address of the API.
+    /// Returns the address of the plaintext API listener.
     pub fn api_listen(&self) -> Result<SocketAddr, ConfigError> {
         self.address("api.listen", &self.raw.api.listen)
     }
 
-    /// Section `[node]`.
+    /// Returns the `[node]` section, after checking that the name, site and member match the certificate.
     pub fn identity(&self) -> Result<Identity, ConfigError> {
         let node = &self.raw.node;
         let certificate = self.certificate("node.certificate", &node.certificate)?;
@@ -190,7 +190,7 @@ impl ConfigFile {
         Ok(Identity { name, member, site, key_file, charter_file, certificate })
     }
 
-    /// Section `[mesh]`.
+    /// Returns the `[mesh]` section.
     pub fn mesh(&self) -> Result<MeshConfig, ConfigError> {
         let peers = self.raw.mesh.peers.as_ref();
         Ok(MeshConfig {
@@ -205,7 +205,9 @@ impl ConfigFile {
         })
     }
 
-    /// Section `[api]`; relative paths are below the node directory. Only labs serve it beyond loopback without TLS.
+    /// Returns the `[api]` section, resolving relative paths against `dir`.
+    ///
+    /// Only lab nodes may serve plaintext on a non-loopback address.
     pub fn api(&self, dir: &Path, purpose: Purpose) -> Result<ApiConfig, ConfigError> {
         let api = &self.raw.api;
         let listen = self.api_listen()?;
@@ -219,14 +221,16 @@ impl ConfigFile {
         Ok(ApiConfig { listen, tls, tokens: self.tokens()?, origins: origins.collect::<Result<_, _>>()? })
     }
 
-    /// The `[[api.token]]` sections.
+    /// Returns the tokens defined in `[[api.token]]` tables.
     pub fn tokens(&self) -> Result<Vec<TokenConfig>, ConfigError> {
         let mut tokens = Vec::new();
         add_tokens(&self.source, &self.raw.api.token, &mut tokens)?;
         Ok(tokens)
     }
 
-    /// Section `[api.tls]`. What its files hold is no part of the configuration: a half-done renewal must not stop a node.
+    /// Returns the `[api.tls]` section.
+    ///
+    /// Invalid certificate files are not a configuration error, because a half-finished renewal must not stop the node.
     fn tls(&self, dir: &Path, raw: &RawTls) -> Result<TlsConfig, ConfigError> {
         let listen = self.address("api.tls.listen", &raw.listen)?;
         let path = |name: &Spanned<String>| dir.join(name.get_ref());
@@ -238,7 +242,7 @@ impl ConfigFile {
         Ok(TlsConfig { listen, certificate: Arc::new(Tls::open(files)) })
     }
 
-    /// An origin as browsers write it: nothing behind the host and port, no capital letters.
+    /// Validates an origin in the form that browsers send: lower case, with nothing after the host and port.
     fn origin(&self, raw: &Spanned<String>) -> Result<String, ConfigError> {
         let origin = raw.get_ref();
         let host = origin.strip_prefix("https://").or_else(|| origin.strip_prefix("http://")).unwrap_or_default();
@@ -249,7 +253,7 @@ impl ConfigFile {
         Ok(origin.clone())
     }
 
-    /// Section `[store]`; a relative path is below the node directory.
+    /// Returns the `[store]` section, resolving a relative path against `dir`.
     pub fn store(&self, dir: &Path) -> Result<StoreConfig, ConfigError> {
         let store = &self.raw.store;
         let engine = store.engine.as_ref();
@@ -266,7 +270,7 @@ impl ConfigFile {
         })
     }
 
-    /// The `[[peer]]` sections; `own` is this node's key, which is no peer.
+    /// Returns the peers defined in `[[peer]]` tables. Rejects duplicates and `own`, this node's key.
     pub fn peers(&self, own: NodeKey) -> Result<Vec<PeerConfig>, ConfigError> {
         let mut peers: Vec<PeerConfig> = Vec::new();
         for raw in &self.raw.peer {
@@ -292,8 +296,10 @@ impl ConfigFile {
         Ok(peers)
     }
 
-    /// The text of the file with another certificate and address for a peer that it has; `None` if it has no peer with
-    /// this key. All else is kept to the byte.
+    /// Returns the file's text with the certificate, address and dial flag of peer `key` replaced, or `None` if there
+    /// is no such peer.
+    ///
+    /// The rest of the file is preserved.
     pub fn with_peer_changed(&self, key: NodeKey, certificate: &str, address: &str, dial: bool) -> Option<String> {
         let peer = self.raw_peer(key)?;
         let mut changes = vec![
@@ -308,8 +314,7 @@ impl ConfigFile {
         Some(self.source.with_changes(changes))
     }
 
-    /// The text of the file with another certificate of the node, and the key file that it is for. All else is kept to the
-    /// byte.
+    /// Returns the file's text with the node's certificate and key file replaced. The rest of the file is preserved.
     pub fn with_key(&self, certificate: &str, key_file: &str) -> String {
         let node = &self.raw.node;
         let mut changes = vec![(node.certificate.span(), format!("\"{certificate}\""))];
@@ -320,7 +325,7 @@ impl ConfigFile {
         self.source.with_changes(changes)
     }
 
-    /// The text of the file without a peer; `None` if it has no peer with this key, or not in a section of its own.
+    /// Returns the file's text without peer `key`, or `None` if that peer has no `[[peer]]` table of its own.
     pub fn without_peer(&self, key: NodeKey, comment: &str) -> Option<String> {
         self.source.without_section("[[peer]]", Some(comment), &self.raw_peer(key)?.certificate.span())
     }
@@ -332,7 +337,7 @@ impl ConfigFile {
         self.raw.peer.iter().find(has_key)
     }
 
-    /// Section `[limits]`.
+    /// Returns the `[limits]` section, with defaults for omitted keys.
     pub fn limits(&self) -> Result<LimitsConfig, ConfigError> {
         let limits = &self.raw.limits;
         let rate = limits.origin_entries_per_second.as_ref();
@@ -344,7 +349,9 @@ impl ConfigFile {
         })
     }
 
-    /// Section `[sealing]`: members that are held back. A mistyped code would hold back nobody.
+    /// Returns `sealing.hold`, the members from which sealed records are withheld.
+    ///
+    /// Unknown codes are rejected, because a typing error would otherwise silently have no effect.
     pub(super) fn hold(&self, own: MemberCode, charter: &Charter) -> Result<Vec<MemberCode>, ConfigError> {
         let is_other = |code: &MemberCode| {
             *code != own && charter.epochs().iter().any(|signed| signed.epoch().member(*code).is_some())
@@ -358,7 +365,7 @@ impl ConfigFile {
         self.raw.sealing.hold.iter().map(member).collect()
     }
 
-    /// Section `[log]`.
+    /// Returns the log level from the `[log]` section.
     pub fn log_level(&self) -> Result<LogLevel, ConfigError> {
         self.source.enum_value(
             "log.level",
@@ -369,7 +376,7 @@ impl ConfigFile {
         )
     }
 
-    /// An error about the node's own certificate.
+    /// Returns an error located at `node.certificate`.
     pub(super) fn certificate_error(&self, allowed: &str) -> ConfigError {
         self.error("node.certificate", &self.raw.node.certificate, allowed)
     }
@@ -409,7 +416,8 @@ impl ConfigFile {
         }
     }
 
-    /// A number is read as any value first, so that what is allowed can be told of another kind of value too.
+    /// Validates an integer in `min..=max`. The value is deserialised untyped, so that a type error can also state the
+    /// range.
     fn number<T>(
         &self,
         key: &str,
@@ -434,9 +442,9 @@ impl ConfigFile {
     }
 }
 
-/// Reads a certificate from base64 text.
+/// Decodes a certificate from base64 text.
 pub fn decode_certificate(text: &str) -> Result<SignedCertificate, String> {
-    // Base64 needs four characters for three bytes.
+    // Bound the input before decoding. A factor of 2 covers base64's four characters per three bytes.
     if text.len() > CERTIFICATE_BYTES_MAX * 2 {
         return Err(format!("certificate exceeds the limit of {CERTIFICATE_BYTES_MAX} bytes"));
     }

@@ -1,7 +1,7 @@
-//! Secret keys on disk: one small TOML file per key, readable by its owner only.
+//! Secret key files: one small TOML file per key, readable only by its owner.
 //!
-//! A key file is written once and never overwritten. One that others may read is refused: who could
-//! read it could sign in the owner's name.
+//! Creating a key never overwrites a file. Loading fails if other users can access the file, because they could sign
+//! with the key.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Write};
@@ -14,19 +14,19 @@ use vatra_model::Secret;
 use vatra_seal::passphrase;
 use vatra_store::inherit_owner;
 
-/// Largest key file that is read.
+/// Maximum number of bytes read from a key file.
 const KEY_FILE_BYTES_MAX: u64 = 4096;
 
-/// What a key is for; a key of one kind is never taken for another.
+/// Role of a key. Loading checks the kind, so that a key cannot be used in the wrong role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum KeyKind {
-    /// Ed25519 root of a member: signs node certificates and charters. Kept offline.
+    /// Ed25519 root key of a member, which signs node certificates and charters. Kept offline.
     #[serde(rename = "member root")]
     Root,
-    /// X25519 key of a member: opens what is sealed to it.
+    /// X25519 key of a member, which decrypts records sealed to it.
     #[serde(rename = "member sealing")]
     Sealing,
-    /// Ed25519 key of a node: its identity on links and the signer of its logs.
+    /// Ed25519 key of a node, which authenticates its links and signs its logs.
     #[serde(rename = "node")]
     Node,
 }
@@ -48,47 +48,47 @@ impl KeyKind {
     }
 }
 
-/// Whether a key is meant or made for a lab.
+/// Whether a key is for production or for a lab.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
-    /// Operations.
+    /// Production key.
     Real,
-    /// A lab: the file says so in its first line and in a field.
+    /// Test key, marked by a comment in the first line of its file and by the `lab` field.
     Lab,
 }
 
-/// A key file could not be made or is not acceptable. An existing file was not touched.
+/// Error from creating or loading a key file. Existing files are never modified.
 #[derive(Debug, Error)]
 #[expect(missing_docs, reason = "the undocumented fields are self-explanatory")]
 pub enum KeyError {
-    /// The file system refused.
+    /// A file system operation failed.
     #[error("failed to read or write key file {path}")]
     Io {
         path: PathBuf,
         #[source]
         source: io::Error,
     },
-    /// A file with this name exists; a key is never overwritten.
+    /// The file already exists.
     #[error("{path} already exists; nothing was overwritten")]
     Exists { path: PathBuf },
-    /// Others may read the file. The owner must decide whether the key is still secret.
+    /// Other users can access the file. The owner must decide whether the key is compromised.
     #[error("key file {path}: mode {mode:04o} allows access by other users; expected 0600 (run chmod 600 {path})")]
     Readable {
         path: PathBuf,
-        /// Its permission bits.
+        /// Permission bits of the file.
         mode: u32,
     },
-    /// The key is under a passphrase, and none or another was given.
+    /// The key is encrypted, and the passphrase is missing or wrong.
     #[error("cannot decrypt key file {path}: passphrase is missing or wrong")]
     Passphrase { path: PathBuf },
-    /// The content is not a key file, or not one of this kind.
+    /// The file is not a valid key file of the expected kind.
     #[error("key file {path}: {problem}")]
     Content {
         path: PathBuf,
-        /// What is wrong; never quotes the secret.
+        /// Description of the problem. Never includes the secret.
         problem: String,
     },
-    /// The operating system gave no random bytes.
+    /// The operating system's random number generator failed.
     #[error("failed to generate random bytes")]
     Random(#[from] getrandom::Error),
 }
@@ -105,7 +105,7 @@ struct KeyFile {
     passphrase: bool,
 }
 
-/// A key read from or just written to disk.
+/// Secret key and its public key. `Debug` output omits the secret.
 #[derive(Clone)]
 pub struct Key {
     seed: [u8; 32],
@@ -120,26 +120,26 @@ impl std::fmt::Debug for Key {
 }
 
 impl Key {
-    /// Makes a random key and writes it to a new file.
+    /// Generates a random key and writes it to a new file.
     pub fn create(path: &Path, kind: KeyKind, purpose: Purpose) -> Result<Key, KeyError> {
         let key = Key::random(kind, purpose)?;
         key.write(path, kind)?;
         Ok(key)
     }
 
-    /// Makes a random key.
+    /// Generates a random key.
     pub fn random(kind: KeyKind, purpose: Purpose) -> Result<Key, KeyError> {
         let mut seed = [0; 32];
         getrandom::fill(&mut seed)?;
         Ok(Key { seed, public: kind.public_of(&seed), purpose })
     }
 
-    /// Writes the key to a new file.
+    /// Writes the key to a new file with mode 0600.
     pub fn write(&self, path: &Path, kind: KeyKind) -> Result<(), KeyError> {
         write_new(path, self.to_text(kind, None)?.as_bytes(), 0o600)
     }
 
-    /// The text of its file, with the secret under a passphrase if one is given.
+    /// Returns the contents of the key file, with the secret encrypted if `passphrase` is given.
     pub fn to_text(&self, kind: KeyKind, passphrase: Option<&str>) -> Result<String, KeyError> {
         let (secret, encrypted) = match passphrase {
             None => (self.seed.to_vec(), ""),
@@ -162,17 +162,20 @@ impl Key {
         ))
     }
 
-    /// Reads a key file of this kind.
+    /// Loads an unencrypted key file of the given kind.
     pub fn load(path: &Path, kind: KeyKind) -> Result<Key, KeyError> {
         Key::read(path, kind, 0o077, None)
     }
 
-    /// The same of one that is under a passphrase.
+    /// Loads a key file of the given kind, decrypting it with `passphrase`.
     pub fn unlock(path: &Path, kind: KeyKind, passphrase: &str) -> Result<Key, KeyError> {
         Key::read(path, kind, 0o077, Some(passphrase))
     }
 
-    /// The same of a credential of systemd, which lets the service read by an access list: that shows in the group's bits.
+    /// Loads a key from a systemd credential.
+    ///
+    /// Allows the group read bit, because systemd grants the service access with an ACL, which appears in the group
+    /// bits.
     pub(super) fn load_credential(path: &Path, kind: KeyKind) -> Result<Key, KeyError> {
         Key::read(path, kind, 0o037, None)
     }
@@ -190,7 +193,7 @@ impl Key {
         }
         let mut text = String::new();
         file.take(KEY_FILE_BYTES_MAX).read_to_string(&mut text).map_err(io)?;
-        // The parser's own message would quote the line, and with it perhaps the secret.
+        // Discard the parser's error, because it quotes the offending line, which may contain the secret.
         let parsed: KeyFile = toml::from_str(&text)
             .map_err(|_| content("not a key file: expected the fields kind, public and secret"))?;
         if parsed.kind != kind {
@@ -212,28 +215,28 @@ impl Key {
         Ok(Key { seed, public, purpose })
     }
 
-    /// The public half.
+    /// Returns the public key.
     pub fn public(&self) -> [u8; 32] {
         self.public
     }
 
-    /// Whether the key is made for a lab.
+    /// Returns whether the key is for production or for a lab.
     pub fn purpose(&self) -> Purpose {
         self.purpose
     }
 
-    /// The secret half as a signer.
+    /// Returns the secret as a signing key.
     pub fn secret(&self) -> Secret {
         Secret::from_seed(&self.seed)
     }
 
-    /// The 32-byte seed, for libraries that build their own key from it.
+    /// Returns the 32-byte seed, for libraries that derive their own key type from it.
     pub fn seed(&self) -> &[u8; 32] {
         &self.seed
     }
 }
 
-/// Writes a file that must not exist yet, and makes it durable.
+/// Creates a file with permissions `mode`, writes `bytes` and syncs it. Fails if the file exists.
 pub fn write_new(path: &Path, bytes: &[u8], mode: u32) -> Result<(), KeyError> {
     let opened = OpenOptions::new().write(true).create_new(true).mode(mode).open(path);
     let written = opened.and_then(|mut file| {

@@ -1,4 +1,7 @@
-//! What a file is, told by its content: several kinds are handed from member to member, and are easily swapped.
+//! File type detection by content.
+//!
+//! Members exchange several kinds of files that are easy to confuse, so errors state which kind was given and which was
+//! expected.
 
 use std::path::Path;
 
@@ -8,34 +11,34 @@ use vatra_model::charter::Charter;
 use super::decode_certificate;
 use super::error::ConfigError;
 
-/// Kinds of files that commands take.
+/// Kind of file that a command accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FileKind {
-    /// A charter.
+    /// Signed charter.
     Charter,
-    /// A draft of one.
+    /// Charter draft.
     Draft,
-    /// A member that asks to be taken in.
+    /// Join request or public member file.
     Request,
-    /// A node's certificate.
+    /// Node certificate.
     Certificate,
-    /// None that is handed over.
+    /// Recognised file of another kind, such as a bundle, a secret key or a node configuration.
     Other,
 }
 
 impl FileKind {
-    /// What a file is, if that can be told.
+    /// Detects the kind of a file from its contents. Returns `None` if it is not recognised.
     pub fn detect(bytes: &[u8]) -> Option<FileKind> {
         kind_of(bytes).map(|(kind, _)| kind)
     }
 
-    /// Says that a file is of another kind than this one, if its kind can be told.
+    /// Returns an error if `bytes` is recognised as a different kind of file than `self`.
     pub fn mismatch_error(self, path: &Path, bytes: &[u8]) -> Option<ConfigError> {
         let (kind, found) = kind_of(bytes)?;
         (kind != self).then(|| ConfigError::Kind { file: path.to_owned(), found, expected: self.description() })
     }
 
-    /// What it is called and where it comes from.
+    /// Describes this kind of file and how to obtain it.
     fn description(self) -> &'static str {
         match self {
             FileKind::Charter => {

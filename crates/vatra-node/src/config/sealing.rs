@@ -1,4 +1,4 @@
-//! The sealing keys of a node: files in its directory `sealing/`, and credentials that systemd has decrypted for it.
+//! Loading of a node's sealing keys from its `sealing/` directory and from systemd credentials.
 
 use std::path::{Path, PathBuf};
 use std::{env, fs, io};
@@ -9,13 +9,13 @@ use vatra_seal::{SEALING_KEYS_MAX, SealingKeys};
 use super::directory::create_private_dir;
 use super::keys::{Key, KeyKind};
 
-/// Name of the directory, and what the names of credentials and of a member's sealing key files begin with.
+/// Name of the key directory, and the prefix of sealing key file names and credential names.
 const SEALING: &str = "sealing";
 
-/// All sealing keys of a node.
+/// Loads all sealing keys of a node, from its directory and from systemd credentials.
 pub(super) fn load(dir: &Path) -> anyhow::Result<SealingKeys> {
     let mut keys = node_keys(dir)?;
-    // systemd.exec(5), "Credentials".
+    // See systemd.exec(5), section "Credentials".
     for path in env::var_os("CREDENTIALS_DIRECTORY").map(|dir| files_in(dir.as_ref())).transpose()?.unwrap_or_default()
     {
         keys.push(Key::load_credential(&path, KeyKind::Sealing)?);
@@ -25,17 +25,17 @@ pub(super) fn load(dir: &Path) -> anyhow::Result<SealingKeys> {
     Ok(keys)
 }
 
-/// The sealing keys in a node's directory.
+/// Loads the sealing keys stored in the node directory `dir`.
 pub fn node_keys(dir: &Path) -> anyhow::Result<Vec<Key>> {
     keys_in(&dir.join(SEALING))
 }
 
-/// The sealing keys in any directory, such as that of a member's keys.
+/// Loads every `sealing*.key` file in `dir`, which may be a member's key directory.
 pub fn keys_in(dir: &Path) -> anyhow::Result<Vec<Key>> {
     files_in(dir)?.iter().map(|path| Ok(Key::load(path, KeyKind::Sealing)?)).collect()
 }
 
-/// Gives a node those of these keys that it lacks.
+/// Installs `keys` in the node directory `dir`, skipping those that are already there.
 pub fn add(dir: &Path, keys: &[Key]) -> anyhow::Result<()> {
     for key in keys {
         let installed = node_keys(dir)?;
@@ -48,7 +48,7 @@ pub fn add(dir: &Path, keys: &[Key]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A name for the file of a sealing key.
+/// Returns the file name for a sealing key, derived from its public key.
 #[must_use]
 pub fn file_name(key: &Key) -> String {
     format!("{SEALING}-{}.key", hex::encode(&key.public()[..8]))

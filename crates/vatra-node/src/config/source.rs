@@ -1,4 +1,4 @@
-//! A configuration file as it was read: its text, and errors that name the place in it.
+//! Source text of a configuration file, for errors with line numbers and for format-preserving edits.
 
 use std::fmt::Display;
 use std::io;
@@ -11,10 +11,10 @@ use toml::Spanned;
 use super::error::{ConfigError, abbreviate, line_of};
 use super::read_file;
 
-/// Largest configuration file in bytes.
+/// Maximum size of a configuration file in bytes.
 const CONFIG_BYTES_MAX: usize = 1024 * 1024;
 
-/// The text of a configuration file.
+/// Path and text of a configuration file.
 #[derive(Debug)]
 pub(super) struct Source {
     pub(super) path: PathBuf,
@@ -28,12 +28,13 @@ impl Source {
         Ok(Source { path: path.to_owned(), text })
     }
 
-    /// The file in the form that is expected; its values are still to be checked.
+    /// Deserialises the file. This checks its structure, but not its values.
     pub(super) fn deserialize<T: DeserializeOwned>(&self) -> Result<T, ConfigError> {
         toml::from_str(&self.text).map_err(|error| ConfigError::from_toml(self.path.clone(), &self.text, &error))
     }
 
-    /// One of several words, or the default if there is none.
+    /// Parses an enum value, or returns `default` if the key is absent. `names` lists the valid values for the error
+    /// message.
     pub(super) fn enum_value<T>(
         &self,
         key: &str,
@@ -57,9 +58,9 @@ impl Source {
         }
     }
 
-    /// The text with other values in these places.
+    /// Returns the text with each byte range replaced by its new value.
     pub(super) fn with_changes(&self, mut changes: Vec<(Range<usize>, String)>) -> String {
-        // From the end, so that the places before stay right.
+        // Apply the edits from the end, so that earlier offsets stay valid.
         changes.sort_by_key(|(span, _)| std::cmp::Reverse(span.start));
         let mut text = self.text.clone();
         for (span, value) in changes {
@@ -68,9 +69,11 @@ impl Source {
         text
     }
 
-    /// The text without the section that has a value in this place. The section goes from its header, such as
-    /// `[[peer]]`, to its last value; a comment above the header goes with it if it is this one. `None` if no such
-    /// header stands above the value.
+    /// Returns the text without the table that contains the byte range `value`, or `None` if that table's header is not
+    /// `header`.
+    ///
+    /// Removes the lines from the header, such as `[[peer]]`, to the table's last value. Also removes the line above
+    /// the header if it equals `comment`, and one preceding blank line.
     pub(super) fn without_section(&self, header: &str, comment: Option<&str>, value: &Range<usize>) -> Option<String> {
         let mut lines = Vec::new();
         let mut offset = 0;

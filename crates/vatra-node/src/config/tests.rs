@@ -5,14 +5,14 @@ use super::*;
 use crate::config::keys::Purpose;
 use crate::testing;
 
-/// A lab of two nodes that list each other; the tests read and damage the first.
+/// Creates a lab of two peered nodes and returns the directory of the first.
 fn lab() -> (tempfile::TempDir, PathBuf) {
     let home = tempfile::tempdir().unwrap();
     let dir = testing::lab(&home.path().join("lab"), &["UA", "LT"], 4100, PeerSource::Listed).remove(0);
     (home, dir)
 }
 
-/// Replaces text in the node's configuration and returns the error of loading it.
+/// Temporarily replaces text in the node's configuration and returns the resulting load error.
 fn load_error(dir: &Path, from: &str, to: &str) -> String {
     let path = dir.join(CONFIG_FILE);
     let good = fs::read_to_string(&path).unwrap();
@@ -157,9 +157,9 @@ fn invalid_tls_files_are_reported_without_failing_load() {
     pair("other");
     for (certificate, key, expected) in [
         ("none.pem", "one.key", "none.pem: No such file"),
-        ("one.key", "one.key", "no certificate in PEM"),
-        ("one.pem", "one.pem", "one.pem: no private key in PEM"),
-        ("one.pem", "other.key", "the key belongs to another certificate than "),
+        ("one.key", "one.key", "no PEM certificate found"),
+        ("one.pem", "one.pem", "one.pem: no valid PEM private key found"),
+        ("one.pem", "other.key", "private key does not match the certificate in "),
     ] {
         let error = with(certificate, key);
         assert!(error.contains(expected), "{certificate} {key}: {error}");

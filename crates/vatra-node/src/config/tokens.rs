@@ -1,4 +1,4 @@
-//! Callers of the API: those that `node.toml` names, and those that `vatra token add` keeps in a file of its own.
+//! API token definitions, from `node.toml` and from the `tokens.toml` file that `vatra token` manages.
 
 use std::io;
 use std::path::Path;
@@ -12,17 +12,17 @@ use super::error::ConfigError;
 use super::source::{Source, one_of};
 use super::{TOKENS_FILE, TokenConfig, TokenRole};
 
-/// Most API tokens of one node, those of both files together.
+/// Maximum number of API tokens per node, across both files.
 const TOKENS_MAX: usize = 256;
-/// Most characters of a token's name.
+/// Maximum length of a token name in characters.
 const TOKEN_NAME_CHARS_MAX: usize = 64;
-/// Header of a token's section, the same in both files.
+/// Header of a token's table in either file.
 const HEADER: &str = "[[api.token]]";
-/// What a new file begins with.
+/// Comment at the top of a new `tokens.toml`.
 const FILE_COMMENT: &str =
     "# API tokens of this node, managed by `vatra token`. Only their SHA-256 hashes are stored.\n";
 
-/// One `[[api.token]]` as written.
+/// Unvalidated `[[api.token]]` table.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct RawToken {
@@ -33,7 +33,7 @@ pub(super) struct RawToken {
     may_address: Option<Vec<MemberCode>>,
 }
 
-/// The tokens that commands have made: `tokens.toml`.
+/// Contents of `tokens.toml`, which holds the tokens created with `vatra token add`.
 #[derive(Debug)]
 pub struct TokensFile {
     source: Source,
@@ -55,7 +55,7 @@ struct RawApi {
 }
 
 impl TokensFile {
-    /// Reads the file of a node directory; there are no tokens where there is no file.
+    /// Reads the `tokens.toml` of a node directory. A missing file is treated as empty.
     pub fn read(dir: &Path) -> Result<TokensFile, ConfigError> {
         let path = dir.join(TOKENS_FILE);
         let source = match Source::read(&path) {
@@ -70,17 +70,17 @@ impl TokensFile {
         Ok(TokensFile { source, raw })
     }
 
-    /// The text of the file.
+    /// Returns the text of the file.
     pub fn text(&self) -> &str {
         &self.source.text
     }
 
-    /// Adds its tokens to those of `node.toml`. Each name may be there once: it tells callers apart.
+    /// Validates this file's tokens and appends them to `tokens`. Names identify clients, so duplicates are rejected.
     pub fn add_to(&self, tokens: &mut Vec<TokenConfig>) -> Result<(), ConfigError> {
         add_tokens(&self.source, &self.raw.api.token, tokens)
     }
 
-    /// The file with one more token.
+    /// Returns the file with `token` appended.
     pub fn with(self, token: &TokenConfig) -> Result<TokensFile, ConfigError> {
         let Source { path, mut text } = self.source;
         if !text.ends_with('\n') {
@@ -100,7 +100,7 @@ impl TokensFile {
         TokensFile::parse(Source { path, text })
     }
 
-    /// The file without the token of this name; `None` if it has none, or not in a section of its own.
+    /// Returns the file without the token `name`, or `None` if that token has no `[[api.token]]` table of its own.
     pub fn without(&self, name: &str) -> Option<Result<TokensFile, ConfigError>> {
         let token = self.raw.api.token.iter().find(|token| token.name.get_ref() == name)?;
         let text = self.source.without_section(HEADER, None, &token.name.span())?;
@@ -108,7 +108,7 @@ impl TokensFile {
     }
 }
 
-/// Adds the tokens of a file to those of others.
+/// Validates `raw` and appends it to `tokens`, rejecting duplicate names and more than `TOKENS_MAX` tokens.
 pub(super) fn add_tokens(source: &Source, raw: &[RawToken], tokens: &mut Vec<TokenConfig>) -> Result<(), ConfigError> {
     for raw in raw {
         let token = read_token(source, raw)?;
@@ -140,7 +140,7 @@ fn read_token(source: &Source, raw: &RawToken) -> Result<TokenConfig, ConfigErro
     Ok(TokenConfig { name, sha256, role, tlp, may_address: raw.may_address.clone() })
 }
 
-/// The name of a token, or what a name may be.
+/// Validates a token name. The error describes the valid names.
 pub fn check_token_name(name: &str) -> Result<String, String> {
     if name.is_empty() || name.chars().count() > TOKEN_NAME_CHARS_MAX || name.chars().any(char::is_control) {
         return Err(format!("expected 1 to {TOKEN_NAME_CHARS_MAX} printable characters"));

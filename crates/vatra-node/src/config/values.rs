@@ -1,6 +1,6 @@
-//! Words that a configuration may use, each a type of its own.
+//! Enums for the configuration settings that take one of a fixed set of strings.
 
-/// Declares an enum of words with `ALLOWED`, `parse` and `as_str`.
+/// Declares an enum with a string for each variant, together with `FILE_NAMES`, `parse` and `as_str`.
 macro_rules! config_enum {
     ($(#[$doc:meta])* $name:ident { $($(#[$variant_doc:meta])* $variant:ident = $word:literal),+ $(,)? }) => {
         $(#[$doc])*
@@ -10,10 +10,10 @@ macro_rules! config_enum {
         }
 
         impl $name {
-            /// All words.
+            /// Names of all variants, as written in the configuration.
             pub const NAMES: &[&str] = &[$($word),+];
 
-            /// The value of a word.
+            /// Returns the variant with this name, if there is one.
             pub fn parse(word: &str) -> Option<$name> {
                 match word {
                     $($word => Some($name::$variant),)+
@@ -21,7 +21,7 @@ macro_rules! config_enum {
                 }
             }
 
-            /// The word of a value.
+            /// Returns the name of the variant, as written in the configuration.
             pub fn as_str(self) -> &'static str {
                 match self {
                     $($name::$variant => $word),+
@@ -32,53 +32,53 @@ macro_rules! config_enum {
 }
 
 config_enum!(
-    /// Where a node's peers come from.
+    /// Source of a node's peers.
     PeerSource {
-        /// From the charter: every node that a member certifies.
+        /// Any node certified by a member of the charter.
         Charter = "charter",
-        /// From the `[[peer]]` sections alone.
+        /// Only the nodes listed in `[[peer]]` tables.
         Listed = "listed",
     }
 );
 
 config_enum!(
-    /// What keeps the store.
+    /// Storage engine of the store.
     EngineKind {
-        /// The default engine.
+        /// redb, the default engine.
         Redb = "redb",
-        /// The alternative engine; the binary must be built with the feature `sled`.
+        /// sled, which requires a binary built with the `sled` feature.
         Sled = "sled",
-        /// Nothing survives a restart: for tests only.
+        /// In-memory engine for tests. All data is lost on restart.
         Memory = "memory",
     }
 );
 
 config_enum!(
-    /// From which gravity on lines are logged.
+    /// Minimum level of logged messages.
     LogLevel {
-        /// An operator is needed.
+        /// Failures that require operator action.
         Error = "error",
-        /// Something is odd, and work went on.
+        /// Unexpected conditions that the node continued from.
         Warn = "warn",
-        /// Changes of state.
+        /// State changes.
         Info = "info",
-        /// What the node is at.
+        /// Details of ongoing work.
         Debug = "debug",
-        /// Everything.
+        /// All messages.
         Trace = "trace",
     }
 );
 
 config_enum!(
-    /// What a caller of the API may do; each role includes those before it.
+    /// Role of an API client. Each role includes the permissions of those before it.
     TokenRole {
-        /// Reads and follows streams.
+        /// Can read records and follow streams.
         Subscriber = "subscriber",
-        /// Publishes and answers alerts, keeps contacts.
+        /// Can also publish and respond to alerts, and manage contacts.
         Contributor = "contributor",
-        /// Cuts and heals links in drills.
+        /// Can also cut and heal links in drills.
         Operator = "operator",
-        /// Everything.
+        /// Has all permissions.
         Admin = "admin",
     }
 );

@@ -1,5 +1,7 @@
-//! What was left for later: entries that another version of this program held back, changes that waited for what has come,
-//! events of entries that were put back, and records that have ceased to count.
+//! Background work that runs between rounds.
+//!
+//! The backlog covers erasure and pruning, retries of entries that another software version quarantined, pending
+//! changes whose dependencies have arrived, re-emission of events for repaired entries, and expiry events.
 
 use std::sync::Arc;
 
@@ -15,16 +17,17 @@ use super::erasure::ErasureState;
 use super::pruning::Pruning;
 use super::{NodeCore, Output, ReaderUpdate};
 
-/// Time after a failure before what was left for later is tried again.
+/// Delay before the backlog is retried after a step has failed.
 const RETRY_DELAY_MS: u64 = 1_000;
 
-/// What is known of it.
+/// Progress of the background work.
 pub(super) struct Backlog {
-    /// It failed last time, and is tried again then.
+    /// Time of the next attempt, if a step failed in the previous one.
     retry_at: Option<MonoMs>,
-    /// Where the own log ends could not be told when a batch was lost.
+    /// Whether the node must start a new log, because the end of its own log could not be determined after a batch was
+    /// lost.
     pub(super) must_abandon_log: bool,
-    /// Up to where events that are due were told again; `None` while none is known to be due.
+    /// Stream position up to which pending events have been re-emitted, or `None` if no event is known to be pending.
     pub(super) reemit_cursor: Option<Position>,
     pub(super) erasure: ErasureState,
     pub(super) pruning: Pruning,
@@ -42,11 +45,11 @@ impl Default for Backlog {
     }
 }
 
-/// A piece of work that nobody waits for.
+/// One bounded unit of background work.
 type Step = fn(&mut NodeCore, Now) -> anyhow::Result<()>;
 
 impl NodeCore {
-    /// Takes each step once, whatever comes of the others.
+    /// Runs every step once. A failing step does not prevent the others from running.
     pub(super) fn process_backlog_steps(&mut self, now: Now) {
         if !self.is_writable() || self.backlog.retry_at.is_some_and(|until| until > now.mono) {
             return;
@@ -69,7 +72,7 @@ impl NodeCore {
         }
     }
 
-    /// When there is something to do, as far as that is known.
+    /// Returns the earliest time at which background work is known to be due.
     pub(super) fn backlog_deadline(&self, now: Now) -> Option<MonoMs> {
         if !self.is_writable() {
             return None;
@@ -86,7 +89,7 @@ impl NodeCore {
         Some(self.backlog.retry_at.map_or(due, |until| due.max(until)))
     }
 
-    /// Tries what another version held back, once.
+    /// Retries, once, the entries that another software version quarantined.
     fn retry_quarantined(&mut self, now: Now) -> anyhow::Result<()> {
         let locations = self.projector.quarantine.take_retries();
         if locations.is_empty() {
@@ -123,13 +126,14 @@ impl NodeCore {
         Ok(unpack_entry(packer, &bytes)?.check(&Public::new(&origin.node.0)?)?)
     }
 
-    /// Goes on with changes that waited for what has come and found no room in its commit, and with what revocations take
-    /// back.
+    /// Applies pending changes that did not fit in the commit that delivered their dependencies, and continues
+    /// retractions caused by revocations.
     fn continue_projection(&mut self, now: Now) -> anyhow::Result<()> {
         if self.projector.has_work() { self.project_more(now, Vec::new(), None) } else { Ok(()) }
     }
 
-    /// Stores what the replica needs not hear of, and takes a row of the quarantine out.
+    /// Projects and commits `entries` without involving the replica. If `quarantine_key` is given, the same commit
+    /// removes that quarantine row.
     fn project_more(
         &mut self,
         now: Now,
@@ -142,7 +146,7 @@ impl NodeCore {
         Ok(())
     }
 
-    /// Tells readers what has expired since the last time, by the wall clock.
+    /// Emits events for records that have expired since the last call, according to the wall clock.
     fn emit_expiry_events(&mut self, now: Now) -> anyhow::Result<()> {
         let Some(notices) = self.projector.notices(now.wall, self.disk.next_position())? else { return Ok(()) };
         if !notices.commit.stream.is_empty() {

@@ -1,4 +1,4 @@
-//! Opening a node's store and finding out which incarnation it is in.
+//! Node startup: opens the store, detects a rollback by comparing it with the fence, and selects the incarnation.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -28,35 +28,35 @@ use crate::config::{EngineKind, NodeConfig, NotAdmitted};
 use crate::health::disk_wait::DiskWait;
 use crate::health::metrics::Metrics;
 
-/// Who a node is, and what it goes by at a start.
+/// Identity and startup parameters of a [`NodeCore`].
 pub struct CoreConfig {
-    /// Its key.
+    /// The node's private key.
     pub secret: Secret,
-    /// The certificate for it.
+    /// The certificate for that key.
     pub certificate: SignedCertificate,
-    /// The charter beside its configuration; that in the store may be newer.
+    /// The charter from the node directory. The store may contain a newer one.
     pub charter: Charter,
-    /// Certificates of other nodes beside its configuration.
+    /// Certificates of other nodes, from the node directory.
     pub certificates: Vec<SignedCertificate>,
-    /// What it tells others of its program.
+    /// Software name and version, announced to peers.
     pub software: String,
-    /// Everything that looks random comes from it.
+    /// Seed for all of the core's randomness.
     pub seed: [u8; 32],
-    /// What it seals and opens with.
+    /// Keys and settings for sealing and decrypting entries.
     pub sealing: SealingConfig,
-    /// Which entry is under work, kept beside the store.
+    /// Marker that records the entry being processed, so that a crash can be attributed to it.
     pub crash_marker: CrashMarker,
-    /// What it counts.
+    /// Metrics that the core updates.
     pub metrics: Arc<Metrics>,
 }
 
-/// The note of which entry is under work, in the node's directory.
+/// Returns the path of the crash marker file in the node directory.
 pub(crate) fn crash_marker_path(config: &NodeConfig) -> PathBuf {
     config.dir.join("crash-marker")
 }
 
 impl NodeCore {
-    /// Opens the store of a node, or makes a new one, and starts from it.
+    /// Opens or creates the node's store and starts a core on it.
     pub(crate) fn open(config: &NodeConfig, metrics: Arc<Metrics>, now: Now) -> anyhow::Result<(NodeCore, StoreId)> {
         let store = open_waiting_for_lock(config)?;
         let fence = Fence::load(&fence_path(config))
@@ -78,10 +78,13 @@ impl NodeCore {
         NodeCore::start(store, fence, config, now)
     }
 
-    /// Starts from a store and the fence beside it, and notes that in both.
+    /// Starts a core from a store and its fence, and records the start in both.
+    ///
+    /// Opens a new incarnation if the store may have been rolled back. Returns the core and the store ID that
+    /// subscription cursors refer to.
     ///
     /// # Errors
-    /// The store cannot be read, or the charter in force is not one under which the node can write.
+    /// Fails if the store cannot be read, or if the current charter does not allow this node to write.
     pub fn start(
         mut store: Store,
         mut fence: Fence,
@@ -105,7 +108,8 @@ impl NodeCore {
             Some(bytes) if reason.is_none() => {
                 StoreId(bytes.try_into().ok().context("the store ID is corrupt; run `vatra fsck`")?)
             }
-            // In a new incarnation positions go on from an old copy: cursors of before must not be taken for ours.
+            // A new incarnation may reuse stream positions, because it continues from an older copy of the store. A new
+            // store ID invalidates the existing cursors.
             _ => {
                 let id = StoreId(derive_bytes(&config.seed, "store"));
                 commit.meta.push((MetaKey::STORE_ID, id.0.to_vec()));
@@ -119,9 +123,9 @@ impl NodeCore {
         incarnations::append(&mut commit, incarnations::read(&reader)?, recorded);
         let charter = newest_charter(&reader, &config.charter)?;
         commit.meta.push((MetaKey::CHARTER, charter.encode()));
-        // A disk that takes no writes does not keep a node from serving what it holds; the start is noted before anything
-        // else is written. The fence must never know of a start that the store does not, or the store would be taken for an
-        // old copy.
+        // If the disk is read-only, the node still starts and serves its data; the start is then recorded before any
+        // other write. Commit to the store before updating the fence: a fence that is ahead of the store would look
+        // like a rollback on the next start.
         let recorded = store.commit(&commit).map_err(anyhow::Error::new);
         let recorded = recorded.and_then(|()| Ok(fence.record_start(number, incarnation.boot)?));
         let pending_start = recorded.err().map(|error| {
@@ -170,13 +174,13 @@ impl NodeCore {
     }
 }
 
-/// A few bytes by chance for one purpose.
+/// Derives `N` pseudo-random bytes (at most 32) from `seed`. `purpose` is the domain-separation label.
 fn derive_bytes<const N: usize>(seed: &[u8; 32], purpose: &str) -> [u8; N] {
     let digest = Sha256::new().chain_update(seed).chain_update(purpose).finalize();
     *digest.first_chunk().expect("N is at most the SHA-256 output size")
 }
 
-/// Time that a start gives other processes to close the store: `vatra doctor` looks into that of a stopped node.
+/// Time to wait for another process to release the store. `vatra doctor` briefly opens the store of a stopped node.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 
 fn open_waiting_for_lock(config: &NodeConfig) -> anyhow::Result<Store> {
@@ -193,12 +197,12 @@ fn is_locked(error: &anyhow::Error) -> bool {
     matches!(error.downcast_ref(), Some(OpenError::Locked { .. }))
 }
 
-/// Opens the store alone, for the node and for checks.
+/// Opens the node's store without starting a core. Used at startup and by offline checks.
 pub(crate) fn open(config: &NodeConfig) -> anyhow::Result<Store> {
     open_at(config, &config.store.path)
 }
 
-/// Opens a store with the engine that a node uses, wherever it is.
+/// Opens the store at `path` with the node's configured engine.
 pub(crate) fn open_at(config: &NodeConfig, path: &Path) -> anyhow::Result<Store> {
     let options = OpenOptions {
         engine: match config.store.engine {
@@ -215,13 +219,16 @@ pub(crate) fn open_at(config: &NodeConfig, path: &Path) -> anyhow::Result<Store>
     Ok(Store::open(path, options)?)
 }
 
-/// The fence stands beside the store directory, so that restoring the one does not restore the other.
+/// Returns the path of the fence file. It is outside the store directory, so that restoring the store does not also
+/// roll back the fence.
 pub(crate) fn fence_path(config: &NodeConfig) -> PathBuf {
     config.dir.join("fence")
 }
 
-/// The incarnation of this start: the same as before, unless the store may be an old copy of itself; then the first that is
-/// given.
+/// Selects the incarnation for this start.
+///
+/// Continues the stored incarnation unless the store is empty or may have been rolled back. In those cases, returns
+/// `first` and, unless this is a new node, the reason.
 fn next_incarnation(
     reader: &Reader,
     fence: &Fence,
@@ -239,7 +246,7 @@ fn next_incarnation(
     }
 }
 
-/// Why a start must open a new incarnation instead of going on in this one, if it must.
+/// Returns the reason why this start must open a new incarnation, or `None` if the stored `incarnation` can continue.
 pub(crate) fn new_incarnation_reason(
     reader: &Reader,
     fence: &Fence,
@@ -248,7 +255,7 @@ pub(crate) fn new_incarnation_reason(
     incarnation: IncarnationRow,
 ) -> anyhow::Result<Option<&'static str>> {
     Ok(match fence.state() {
-        // Where an own log ends is not known: numbering its entries again would be a fork.
+        // The end of one of this node's logs is unknown. Reusing a sequence number would fork the log.
         _ if !stored.knows_log_ends(me, incarnation.number) => {
             Some("a log row or one of the newest entries is corrupt")
         }
@@ -257,14 +264,14 @@ pub(crate) fn new_incarnation_reason(
             Some("the store records fewer starts than the fence: it was restored from an older copy")
         }
         FenceState::Valid(_) => Some("the fence belongs to another incarnation: the store was restored or cloned"),
-        // A node that never wrote has no fence and loses nothing by going on.
+        // A node that has never written has no fence and can safely continue.
         FenceState::Absent if reader.counts()?.entries == 0 => None,
         FenceState::Absent => Some("the store has entries but there is no fence file: it was copied from elsewhere"),
         FenceState::Corrupt { .. } => Some("the fence file is corrupt"),
     })
 }
 
-/// What the charters in the store and beside the configuration say together; they must be of one federation.
+/// Merges the stored charter with the `configured` one and returns the result. Both must belong to the same federation.
 pub(crate) fn newest_charter(reader: &Reader, configured: &Charter) -> anyhow::Result<Charter> {
     let Some(bytes) = reader.meta(MetaKey::CHARTER)? else { return Ok(configured.clone()) };
     let stored = Charter::decode(&bytes).context("the stored charter failed verification; run `vatra fsck`")?;
@@ -275,25 +282,25 @@ pub(crate) fn newest_charter(reader: &Reader, configured: &Charter) -> anyhow::R
         );
     }
     let merged = stored.merged(&configured.encode())?;
-    // Where the two go different ways, the operator says which one holds by putting a longer one in place.
+    // If the two charters have diverged, the operator selects a branch by installing a file with a higher epoch.
     if merged.diverged.is_some() && configured.current().epoch > stored.current().epoch {
         return Ok(configured.clone());
     }
     Ok(merged.charter.unwrap_or(stored))
 }
 
-/// The logs on disk.
+/// Log state loaded from the store.
 pub(crate) struct StoredLogs {
-    /// Each with what lies beyond its gaps.
+    /// Each log, with its entries beyond gaps.
     pub(crate) logs: Vec<RestoredLog>,
-    /// Logs whose row cannot be read.
+    /// Number of log rows that are corrupt.
     corrupt_rows: usize,
-    /// Logs of which entries past the height in their row cannot be read.
+    /// Logs that have corrupt entries above the height recorded in their row.
     corrupt_tails: BTreeSet<LogId>,
 }
 
 impl StoredLogs {
-    /// Whether it is known how far the logs go that a node wrote in an incarnation.
+    /// Returns whether the end of every log that `node` wrote in `incarnation` is known.
     pub(crate) fn knows_log_ends(&self, node: &NodeCertificate, incarnation: Incarnation) -> bool {
         let own = self
             .logs
@@ -304,7 +311,7 @@ impl StoredLogs {
     }
 }
 
-/// All logs as the store has them, with what lies beyond their gaps.
+/// Loads the state of all logs from the store, including entries beyond gaps, fork proofs and strays.
 pub(crate) fn restore_logs(reader: &Reader) -> anyhow::Result<StoredLogs> {
     let page = reader.log_rows()?;
     for corruption in &page.corrupt {
@@ -319,7 +326,7 @@ pub(crate) fn restore_logs(reader: &Reader) -> anyhow::Result<StoredLogs> {
         let fork = forks.remove(&log);
         let end = fork.as_ref().map_or(u64::MAX, |fork| fork.seq);
         if row.head.height > end {
-            // The row is of the time before the fork was known.
+            // The row was written before the fork was detected.
             let trunk = strays::trunk_hash(&snapshot, log, end);
             row.head = trunk.map_or(Head::EMPTY, |head| Head { height: end, head });
         }
@@ -333,7 +340,10 @@ pub(crate) fn restore_logs(reader: &Reader) -> anyhow::Result<StoredLogs> {
     Ok(StoredLogs { logs, corrupt_rows: page.corrupt.len(), corrupt_tails })
 }
 
-/// Entries of a log in their places, from one on; at and past the fork no more than can be strays.
+/// Reads a log's entry headers, starting at sequence number `from`.
+///
+/// Stops paging once `STRAYS_MAX` entries at or past the fork point `end` have been read. Adds the log to
+/// `corrupt_tails` if an entry is corrupt.
 fn rows_from(
     reader: &Reader,
     log: LogId,
@@ -362,7 +372,7 @@ fn rows_from(
     }
 }
 
-/// Random bytes from the operating system.
+/// Returns random bytes from the operating system.
 pub(crate) fn random<const N: usize>() -> anyhow::Result<[u8; N]> {
     let mut bytes = [0; N];
     getrandom::fill(&mut bytes)

@@ -1,4 +1,7 @@
-//! Local calls: each operation becomes a change, an answer, or waits for the next round.
+//! Execution of local calls.
+//!
+//! Each operation of a call either produces changes for the replica to sign, completes immediately, or is deferred to
+//! the next round. A call completes when all its changes are durable or rejected.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,39 +19,40 @@ use super::sealing::ReadersCache;
 use super::{NodeCore, Output};
 use crate::config::NotAdmitted;
 
-/// Calls of local callers that are under way.
+/// State of the local calls in progress.
 #[derive(Default)]
 pub(super) struct Calls {
     pending: BTreeMap<u64, PendingCall>,
     publications: BTreeMap<u64, Publication>,
     next_token: u64,
     pub(super) readers: ReadersCache,
-    /// Records with a change of this round: what else touches them waits for the next.
+    /// Records changed in this round. Further operations on them are deferred, so that they see the committed result.
     touched: BTreeSet<RecordId>,
     deferred: Vec<(u64, usize, LocalOp)>,
     completed: Vec<(u64, Vec<LocalResult>)>,
 }
 
-/// A call with the results so far.
+/// An incomplete call and its results so far.
 struct PendingCall {
     options: CallOptions,
     results: Vec<Option<LocalResult>>,
     outstanding: usize,
 }
 
-/// Changes that the replica was asked to publish: for which operation, and what the caller is told beside its receipt.
+/// A group of changes submitted to the replica for signing, and the operation that they belong to.
 struct Publication {
     call: u64,
     index: usize,
     kept_fields: Vec<String>,
-    /// They are of the record's parts, or of what it supersedes: the answer is about the record, and waits for them.
+    /// Whether the changes affect the record's parts or a record that it supersedes. The operation waits for secondary
+    /// changes, but its receipt describes the record itself.
     is_secondary: bool,
-    /// The answer, if they are statements: these get no position.
+    /// The receipt to return if the changes are statements, which have no stream position.
     receipt: Option<Receipt>,
 }
 
 impl Calls {
-    /// Whether an operation waits for the next round.
+    /// Returns whether an operation has been deferred to the next round.
     pub(super) fn has_deferred(&self) -> bool {
         !self.deferred.is_empty()
     }
@@ -57,8 +61,10 @@ impl Calls {
         self.complete_one(call, index, Some(result));
     }
 
-    /// One thing less to wait for before a call is answered. Where an alert was stored and its parts were not, that is the
-    /// answer: the same call brings them again.
+    /// Marks one outstanding item of a call as done, and completes the call if it was the last.
+    ///
+    /// An error overrides an earlier success. If an alert was stored but its parts were not, the client therefore sees
+    /// the error, and retrying the call stores the parts.
     fn complete_one(&mut self, call: u64, index: usize, result: Option<LocalResult>) {
         let Some(pending) = self.pending.get_mut(&call) else { return };
         if let Some(result) = result.filter(|new| new.is_err() || pending.results[index].is_none()) {
@@ -77,20 +83,20 @@ impl Calls {
     }
 }
 
-/// What an operation comes to.
+/// The result of evaluating an operation against the current state.
 pub(super) enum Outcome {
-    /// Something is written.
+    /// Changes must be written.
     Writes(Writes),
-    /// It was so already, but some of its parts were not stored.
+    /// The record already exists, but some of its parts are missing and must be written.
     MissingParts(Receipt, Writes),
-    /// Statements are written.
+    /// Erasure statements must be written.
     Statements(Receipt, Vec<Vec<u8>>),
-    /// It was so already.
+    /// The operation has already taken effect.
     Unchanged(Receipt),
 }
 
 impl Outcome {
-    /// Of a call that was made before, and whose parts may not have been stored then.
+    /// Returns the outcome of a repeated create. `missing_parts` are the parts that the first attempt failed to store.
     pub(super) fn repeated(receipt: Receipt, class: Class, missing_parts: Vec<Change>) -> Outcome {
         if missing_parts.is_empty() {
             return Outcome::Unchanged(receipt);
@@ -102,7 +108,7 @@ impl Outcome {
     }
 }
 
-/// How far a stamp may be ahead of the clock before a change says its own time.
+/// Maximum lead of the HLC over the wall clock. Beyond this, a change carries an explicit creation time.
 const STAMP_AHEAD_MS_MAX: u64 = 1_000;
 
 impl NodeCore {
@@ -122,7 +128,7 @@ impl NodeCore {
         self.begin_ops(now, ops.into_iter().enumerate().map(|(index, op)| (call, index, op)).collect(), effects);
     }
 
-    /// Operations whose record was under work in the last round have their turn.
+    /// Starts the operations that were deferred because their record was modified in the previous round.
     pub(super) fn begin_deferred(&mut self, now: Now, effects: &mut Vec<Effect>) {
         let deferred = std::mem::take(&mut self.calls.deferred);
         self.begin_ops(now, deferred, effects);
@@ -141,14 +147,14 @@ impl NodeCore {
         }
     }
 
-    /// All that was to be published in this round is stored or refused.
+    /// Emits the completed calls. Called once every publication of this round has been stored or rejected.
     pub(super) fn finish_calls(&mut self) {
         self.calls.touched.clear();
         let completed = self.calls.completed.drain(..);
         self.outputs.extend(completed.map(|(call, results)| Output::CallCompleted { call, results }));
     }
 
-    /// A publication is durable, with positions for those of its changes that have an effect.
+    /// Completes a publication that has been committed. `positions` contains only the changes that took effect.
     pub(super) fn on_published(&mut self, token: u64, log: LogId, locations: &[(Seq, u16)], positions: &Positions) {
         let Some(publication) = self.calls.publications.remove(&token) else { return };
         let (first, index) = *locations.first().expect("a change was published for each token");
@@ -175,21 +181,21 @@ impl NodeCore {
         self.calls.complete_one(publication.call, publication.index, result);
     }
 
-    /// A publication was not made.
+    /// Fails a publication with `error`.
     pub(super) fn fail_publication(&mut self, token: u64, error: LocalError) {
         if let Some(Publication { call, index, .. }) = self.calls.publications.remove(&token) {
             self.calls.set_result(call, index, Err(error));
         }
     }
 
-    /// No publication of which the replica was asked can be made now.
+    /// Fails every publication that has been submitted to the replica.
     pub(super) fn fail_all_publications(&mut self, error: &LocalError) {
         for publication in std::mem::take(&mut self.calls.publications).into_values() {
             self.calls.set_result(publication.call, publication.index, Err(error.clone()));
         }
     }
 
-    /// The store cannot be read: because of its disk, or of what was read.
+    /// Converts a read error, attributing it to the disk if the store is read-only.
     fn read_error(&self, error: &ReadError) -> LocalError {
         match self.disk.store_health() {
             Health::ReadOnly { reason, .. } => LocalError::read_only(reason),
@@ -242,8 +248,10 @@ impl NodeCore {
         }
     }
 
-    /// Has the core sign what an operation writes. An alert goes before what belongs to its parts: they are large, and
-    /// others' urgent alerts must not wait for them on a thin line.
+    /// Submits an operation's changes to the replica for signing.
+    ///
+    /// The alert goes first, and its parts are sent no more urgently than routine. Parts are large and must not delay
+    /// other urgent alerts on a low-bandwidth link.
     fn submit_writes(
         &mut self,
         now: Now,
@@ -257,7 +265,7 @@ impl NodeCore {
             (true, writes.class.max(Class::Routine), writes.parts, Vec::new()),
             (true, writes.class, writes.superseded.into_iter().map(|change| *change).collect(), Vec::new()),
         ];
-        // All is checked before anything is signed.
+        // Validate and encode every group before signing any, so that a rejected operation writes nothing.
         let mut checked = Vec::new();
         for (is_secondary, class, changes, kept) in groups {
             let Some(first) = changes.first() else { continue };
@@ -285,9 +293,11 @@ impl NodeCore {
         Ok(())
     }
 
-    /// Has statements signed in the next round. Nobody waits for them: if they are refused, they are found to be due again.
+    /// Queues statements for signing in the next round.
+    ///
+    /// The result is not tracked. If the statements are rejected, a later scan finds that they are still needed.
     pub(super) fn queue_statements(&mut self, changes: Vec<Vec<u8>>) {
-        // Tokens of callers begin at 1.
+        // Token 0 never matches a client's publication, because those start at 1.
         self.queued_inputs.extend((!changes.is_empty()).then_some(Input::Publish {
             token: 0,
             readers: None,
@@ -296,8 +306,9 @@ impl NodeCore {
         }));
     }
 
-    /// A change as bytes. Stamps never go back: after the clock ran ahead and was set right, the change says itself when
-    /// it was made.
+    /// Encodes a change, adding an explicit creation time if the HLC is ahead of the wall clock.
+    ///
+    /// The HLC never moves backwards, so it stays ahead after a fast clock has been corrected.
     fn encode_with_time(&self, now: Now, mut change: Change) -> Result<Vec<u8>, LocalError> {
         if self.replica.latest_hlc().wall().0 > now.wall.0.saturating_add(STAMP_AHEAD_MS_MAX) {
             change.set_authored_at(now.wall);
@@ -369,7 +380,7 @@ impl NodeCore {
         }
     }
 
-    /// A create with the number that the alert gets, if there is one at hand.
+    /// Adds a serial number to `create` if it creates an alert outside an exercise and a number is available.
     pub(super) fn with_serial(&self, now: Now, record: RecordId, mut create: Create) -> Create {
         let serials = self.serials.as_ref().filter(|_| create.kind == RecordKind::Alert && !is_exercise(&create));
         let serial = serials.and_then(|serials| serials.allocate(record, now.wall));
@@ -377,8 +388,10 @@ impl NodeCore {
         create
     }
 
-    /// Why this node may publish nothing, if the charter in force has revoked its key or left its member out. The
-    /// certificate was checked at the start.
+    /// Returns the reason why this node may not publish, if the current charter has revoked its key or removed its
+    /// member.
+    ///
+    /// The certificate itself was verified at startup.
     pub(super) fn admission_error(&self) -> Option<NotAdmitted> {
         let (charter, key, member) = (self.replica.trust().charter(), self.me.key, self.me.member);
         let reason = if charter.is_revoked(member, &key) {
@@ -391,7 +404,7 @@ impl NodeCore {
         Some(NotAdmitted { epoch: charter.current().epoch, member, reason })
     }
 
-    /// The receipt of what is there already.
+    /// Builds the receipt for a change that is already stored at `position`.
     pub(super) fn existing_receipt(
         &self,
         snapshot: &Snapshot,
@@ -412,7 +425,8 @@ impl NodeCore {
         })
     }
 
-    /// Who cannot follow a change of this log: also who could not open an earlier change of the record that it edits.
+    /// Returns the audience members that cannot decrypt a change in `log`, or any earlier change of the `edited`
+    /// record.
     fn members_without_key(&self, log: &LogId, edited: Option<RecordId>) -> Vec<MemberCode> {
         let views = self.views();
         if views.origins.key_of(log).is_none() {

@@ -1,4 +1,5 @@
-//! One batch into the store, and what may be done and told once it is there.
+//! The commit path of a round: flushes the replica's batch to the store and converts the replica's effects into
+//! outputs.
 
 use vatra_model::wire::Message;
 use vatra_model::{EntryHash, LogId, Position, Seq};
@@ -14,15 +15,15 @@ use super::local::LocalError;
 use super::{NodeCore, Output, ReaderUpdate, Request};
 
 impl NodeCore {
-    /// Has one batch made of all that was accepted, writes it, and puts out what follows.
+    /// Flushes everything that the replica has accepted into one batch, commits it and queues the resulting outputs.
     pub(super) fn write_batch(&mut self, now: Now, mut effects: Vec<Effect>) {
         if let Some(input) = self.resolve_lost_batch(now) {
             self.report_commit_result(now, input, &mut effects);
         }
-        // While a batch is lost the replica signs nothing.
+        // The replica signs nothing while a lost batch is unresolved, so the fence does not need raising.
         let has_lost = self.disk.lost_batch.is_some();
         if !has_lost && self.replica.unsigned_count() > 0 && self.raise_fence(now).is_err() {
-            // Nothing is signed that the fence does not cover. Entries of others are written all the same.
+            // Never sign an entry that the fence does not cover. Entries from other nodes are still written.
             self.replica.reject_publications(&mut effects);
         }
         self.replica.flush(now, &mut effects);
@@ -47,13 +48,14 @@ impl NodeCore {
             }
             self.report_commit_result(now, input, &mut follow_up);
         }
+        // Handle the other effects only now, so that nothing is sent or acknowledged before the commit.
         for effect in follow_up {
             self.handle_effect(effect, &positions);
         }
         self.finish_calls();
     }
 
-    /// The replica hears what became of its batch.
+    /// Reports the outcome of a commit to the replica.
     fn report_commit_result(&mut self, now: Now, input: Input, effects: &mut Vec<Effect>) {
         let must_abandon_log = matches!(&input, Input::PersistFailed { .. }) && self.backlog.must_abandon_log;
         if matches!(&input, Input::PersistFailed { .. }) {
@@ -67,8 +69,10 @@ impl NodeCore {
         }
     }
 
-    /// Writes a batch, in parts that a commit can hold; says what to tell the replica. `None` while the disk cannot even be
-    /// read: [`NodeCore::find_lost_batch`] tells it later.
+    /// Commits a batch, splitting it across several commits if necessary, and returns the input for the replica.
+    ///
+    /// Returns `None` if the commit failed and the store cannot be read either. [`NodeCore::resolve_lost_batch`] then
+    /// reports the failure later.
     fn persist(&mut self, now: Now, batch: &Batch) -> Option<(Input, Positions)> {
         let incarnation = self.replica.incarnation();
         let mut positions = Positions::new();
@@ -93,7 +97,8 @@ impl NodeCore {
         }
     }
 
-    /// Works out a batch from one of its entries on and writes it, with a row of the index that is no longer needed.
+    /// Projects `batch` from entry index `from` and commits the result. The same commit deletes the `obsolete` index
+    /// row, if given.
     pub(super) fn project_and_commit(
         &mut self,
         now: Now,
@@ -102,15 +107,17 @@ impl NodeCore {
         obsolete: Option<Vec<u8>>,
     ) -> anyhow::Result<ProjectedChunk> {
         let mut projected = self.projector.project(batch, from, self.me.key, self.disk.next_position(), now.wall)?;
-        // It may be put in again by the same commit.
+        // Put the deletion first, because the same commit may insert the row again.
         projected.commit.index.splice(0..0, obsolete.map(|key| (key, None)));
         self.disk.commit(self.projector.incarnation, &projected.commit)?;
         self.metrics.stored.inc_by(projected.commit.entries.len() as u64);
         Ok(projected)
     }
 
-    /// What the replica is told of a batch that was not stored, once the store can be read. What the replica holds to be
-    /// missing, it writes again: it must not be told less than there is.
+    /// Reloads the log state after a failed commit, and returns it as the replica's `PersistFailed` input.
+    ///
+    /// Returns `None` if there is no lost batch, the next attempt is not due, or the store is still unreadable. The
+    /// state must be complete, because the replica rewrites every entry that it believes to be missing.
     fn resolve_lost_batch(&mut self, now: Now) -> Option<Input> {
         let lost = self.disk.lost_batch.as_mut().filter(|lost| lost.is_due(now))?;
         let is_first = lost.last_attempt.replace(now.mono).is_none();
@@ -125,7 +132,7 @@ impl NodeCore {
                 if is_first {
                     let error = format!("{error:#}");
                     tracing::error!(error, "failed to read store; ingestion is suspended until it is readable");
-                    // Callers hear of it now, and not when the disk can be read again.
+                    // Fail the waiting calls now rather than when the disk recovers.
                     let error = self.write_error();
                     self.fail_all_publications(&error);
                 }
@@ -134,7 +141,7 @@ impl NodeCore {
         }
     }
 
-    /// Why something that was to be stored is not.
+    /// Returns the error to report for a change that was not stored.
     fn write_error(&self) -> LocalError {
         match self.health() {
             Health::ReadOnly { reason, .. } => LocalError::read_only(reason),
@@ -142,7 +149,7 @@ impl NodeCore {
         }
     }
 
-    /// What was committed may be seen by readers.
+    /// Makes a committed projection visible to readers and returns the stream positions of its changes.
     pub(super) fn publish(&mut self, projected: ProjectedChunk) -> Positions {
         self.projector.after_commit(&projected);
         if projected.has_repairs {
@@ -164,7 +171,7 @@ impl NodeCore {
         positions
     }
 
-    /// Does what the replica wants done with the store, and puts out the rest.
+    /// Executes a replica effect that needs the store, or converts any other effect into an output.
     fn handle_effect(&mut self, effect: Effect, positions: &Positions) {
         let output = match effect {
             Effect::Persist(_) => unreachable!("only a flush emits Persist"),
@@ -184,7 +191,7 @@ impl NodeCore {
             }
             Effect::Published { token, log, locations } => return self.on_published(token, log, &locations, positions),
             Effect::PublishRejected { token } => {
-                // The charter may have come between the call and its turn.
+                // A charter that revokes this node may have arrived after the call was accepted.
                 let error = self.admission_error().map_or_else(|| self.write_error(), LocalError::NotAdmitted);
                 return self.fail_publication(token, error);
             }
@@ -195,7 +202,8 @@ impl NodeCore {
         self.outputs.push(output);
     }
 
-    /// Looks through a log's places in the store; the replica hears of it in the next round.
+    /// Reads up to `count_max` headers of a log, and optionally a stray's header, as input for the replica's next
+    /// round.
     fn load_headers(&mut self, log: LogId, (from, count_max): (u64, usize), stray: Option<(u64, EntryHash)>) {
         let reader = &self.projector.views.reader;
         let result = headers(reader, log, from, count_max).and_then(|headers| {

@@ -1,5 +1,4 @@
-//! The disk of a node as its core uses it: the store and the fence beside it, whether they take writes, and what is done
-//! while they do not.
+//! The core's access to the store and the fence, including read-only mode and automatic recovery from disk errors.
 
 use std::sync::Arc;
 
@@ -11,43 +10,44 @@ use vatra_store::{Commit, CommitError, Fence, FenceError, Health, ReadOnlyReason
 use super::NodeCore;
 use crate::health::disk_wait::DiskWait;
 
-/// Time between tries to write while the store refuses, so that it resumes by itself, and to read what it holds.
+/// Interval between attempts to write to a read-only store, or to read it after a lost batch.
 ///
-/// Longer than the second for which an engine refuses after an error, or every other try would be in vain.
+/// This is longer than the one second for which a storage engine rejects requests after an error. Otherwise every
+/// second attempt would be wasted.
 const RETRY_MS: u64 = 1_050;
 
-/// Store and fence.
+/// The store and the fence of a node, with their error state.
 pub struct NodeDisk {
     pub(super) store: Store,
     pub(super) fence: Fence,
-    /// Why and since when the fence cannot be raised.
+    /// Cause and start time of the current failure to write the fence.
     fence_failure: Option<(ReadOnlyReason, WallMs)>,
-    /// What notes the start in the store, while the disk has not taken it.
+    /// The commit that records this start, until it has been written.
     pending_start: Option<Commit>,
-    /// A batch that was not stored, until the store can be read and says what it holds.
+    /// A batch whose commit failed, kept until the replica's state has been reloaded from the store.
     pub(super) lost_batch: Option<LostBatch>,
-    /// When its node started.
+    /// Time at which the node started.
     started: WallMs,
-    /// When it was last tried whether writes are taken again.
+    /// Time of the last attempt to resume writing.
     last_attempt: Option<MonoMs>,
-    /// Whether the replica was told that writes are taken.
+    /// Whether the replica currently considers the store writable.
     is_reported_writable: bool,
-    /// Shows others that a write is under way.
+    /// Tracker through which other threads observe a write in progress.
     pub(super) wait: Arc<DiskWait>,
 }
 
-/// A batch that was not stored. The replica writes no other one until it knows what the store holds.
+/// A batch whose commit failed. The replica writes no further batch until it has been resynchronised with the store.
 pub(super) struct LostBatch {
     pub(super) id: u64,
-    /// In which this node wrote it.
+    /// The incarnation in which the batch was written.
     pub(super) incarnation: Incarnation,
     pub(super) since: WallMs,
-    /// When the store was last tried to be read.
+    /// Time of the last attempt to read the store.
     pub(super) last_attempt: Option<MonoMs>,
 }
 
 impl LostBatch {
-    /// Whether it is time to read the store once more.
+    /// Returns whether the next attempt to read the store is due.
     pub(super) fn is_due(&self, now: Now) -> bool {
         self.last_attempt.is_none_or(|tried| now.mono >= tried.plus(RETRY_MS))
     }
@@ -74,12 +74,12 @@ impl NodeDisk {
         }
     }
 
-    /// The position that the next change gets.
+    /// Returns the stream position that the next change will get.
     pub(super) fn next_position(&self) -> Position {
         self.store.next_position()
     }
 
-    /// Writes to the store. A start that could not be noted is noted first.
+    /// Commits to the store, first writing the start record if that failed at startup.
     pub(super) fn commit(&mut self, incarnation: IncarnationRow, commit: &Commit) -> Result<(), CommitError> {
         if let Some(start) = &self.pending_start {
             self.wait.commit(|| self.store.commit(start))?;
@@ -89,14 +89,17 @@ impl NodeDisk {
         self.wait.commit(|| self.store.commit(commit))
     }
 
-    /// An incarnation that began while the node runs is in the store: the fence goes with it at once, as at a start, or the
-    /// next start would take the store for another one's. That it failed was told, and it is tried again.
+    /// Updates the fence for an incarnation that has just been committed to the store.
+    ///
+    /// This must happen immediately, or the next start would detect a mismatch between store and fence. A failure is
+    /// logged and retried later.
     pub(super) fn begin_incarnation(&mut self, incarnation: IncarnationRow, now: WallMs) {
         let begun = self.wait.track(|| self.fence.record_start(incarnation.number, incarnation.boot));
         let _ = self.record_fence_result(begun, now);
     }
 
-    /// Promises outside the store that the places up to one are used, before they are signed.
+    /// Durably reserves the sequence numbers up to `seq` in the fence. Must be called before entries with those numbers
+    /// are signed.
     pub(super) fn raise_fence(
         &mut self,
         incarnation: Incarnation,
@@ -107,7 +110,7 @@ impl NodeDisk {
         self.record_fence_result(raised, now)
     }
 
-    /// What became of a write of the fence: while it fails, nothing can be published.
+    /// Records the result of a fence write. Nothing can be published while fence writes fail.
     fn record_fence_result(&mut self, written: Result<(), FenceError>, now: WallMs) -> Result<(), ReadOnlyReason> {
         let Err(error) = written else {
             if self.fence_failure.take().is_some() {
@@ -124,7 +127,7 @@ impl NodeDisk {
         Err(reason)
     }
 
-    /// Whether the store takes writes, and can be read.
+    /// Returns the health of the store. A store with an unresolved lost batch counts as read-only.
     pub(super) fn store_health(&self) -> Health {
         match (self.store.health(), &self.lost_batch) {
             (Health::Writable, Some(lost)) => Health::ReadOnly { reason: ReadOnlyReason::Io, since: lost.since },
@@ -132,7 +135,7 @@ impl NodeDisk {
         }
     }
 
-    /// Whether local writes are taken: by the store, and by the fence beside it.
+    /// Returns whether local writes are possible, which requires both the store and the fence to be writable.
     pub(super) fn health(&self) -> Health {
         match (self.store_health(), self.fence_failure) {
             (Health::Writable, Some((reason, since))) => Health::ReadOnly { reason, since },
@@ -144,7 +147,7 @@ impl NodeDisk {
         matches!(self.store.health(), Health::Writable)
     }
 
-    /// When it is to be looked after again while something is wrong with it.
+    /// Returns the time of the next recovery attempt, or the maximum time if the disk is healthy.
     pub(super) fn deadline(&self, now: Now) -> MonoMs {
         match self.health() {
             Health::Writable => MonoMs(u64::MAX),
@@ -154,22 +157,23 @@ impl NodeDisk {
 }
 
 impl NodeCore {
-    /// Promises outside the store that the places of what waits to be signed are used.
+    /// Reserves sequence numbers in the fence for all changes that are waiting to be signed.
     pub(super) fn raise_fence(&mut self, now: Now) -> Result<(), ReadOnlyReason> {
-        // Every change may become an entry of its own, and entry 0 comes on top.
+        // In the worst case every change becomes its own entry, in addition to the log's opening entry.
         let seq = Seq(self.replica.next_seq().0 + self.replica.unsigned_count() as u64 + 2);
         self.disk.raise_fence(self.replica.incarnation(), seq, now.wall)
     }
 
-    /// While the disk refuses writes, tries again now and then, so that it resumes without anybody's help; and tells the
-    /// replica when that has changed.
+    /// Periodically retries writing while the disk is read-only, so that the node recovers without intervention, and
+    /// reports changes of writability to the replica.
     pub(super) fn poll_disk_health(&mut self, now: Now) {
         if !matches!(self.disk.health(), Health::Writable) && now.mono >= self.disk.deadline(now) {
             self.disk.last_attempt = Some(now.mono);
             if self.disk.fence_failure.is_some() {
-                // What is wrong was logged when it began.
+                // The failure was logged when it first occurred.
                 let _ = self.raise_fence(now);
             }
+            // Probe the store by rewriting the state row, which is harmless.
             let mut commit = Commit::default();
             commit.meta.push((STATE, codec::encode(&self.projector.state)));
             if let Err(error) = self.commit_rows(&commit) {

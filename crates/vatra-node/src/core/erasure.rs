@@ -1,4 +1,8 @@
-//! Erasing: the owner's statement, this member's own in answer to it, and the list beside the fence.
+//! Erasure of records.
+//!
+//! A record's owner signs an erase statement, and every other member then signs one for its own changes to that record.
+//! The list of erasures is also kept next to the fence, so that restoring an old store cannot bring erased records
+//! back.
 
 use std::collections::BTreeSet;
 
@@ -16,18 +20,18 @@ use super::NodeCore;
 use super::calls::Outcome;
 use super::local::{LocalError, check_writer};
 
-/// Rest between two steps of dropping, or of looking for what to prune, in milliseconds.
+/// Pause between two steps of removing records or of scanning for records to prune, in milliseconds.
 pub(super) const STEP_INTERVAL_MS: u64 = 4;
-/// Steps that are taken before anybody hears that a statement is stored; most records are gone by then.
+/// Number of removal steps that run before a stored statement is acknowledged. This is enough to remove most records.
 const IMMEDIATE_STEPS: usize = 4;
-/// Least and most time between two looks at what this member owes to erasures, in milliseconds.
+/// Minimum and maximum interval between checks for changes that this member must erase, in milliseconds.
 const CHECK_INTERVAL_MS: (u64, u64) = (1_000, 60_000);
 
 #[derive(Default)]
 pub(super) struct ErasureState {
-    /// Records that this member's statements name.
+    /// Records named in this member's erase statements.
     pub(super) own: BTreeSet<RecordId>,
-    /// What the file beside the fence has.
+    /// The contents of the erasure list next to the fence.
     persisted: ErasureLedger,
     next_step: MonoMs,
     next_check: MonoMs,
@@ -41,13 +45,14 @@ fn encode_statements(reason: &str, changes: &[(ChangeRef, RecordId)]) -> Vec<Vec
 }
 
 impl NodeCore {
-    /// What erases a record of this member, with its parts.
+    /// Builds the statements that erase one of this member's records and its parts.
     pub(super) fn erase(&self, snapshot: &Snapshot, view: &View, reason: &str) -> Result<Outcome, LocalError> {
         check_writer(self.me.member, &[view.summary().owner])?;
         let unreadable = |error: ProjectionError| LocalError::Unreadable(format!("{error:#}"));
         let (views, mut named) = (self.views(), Vec::new());
         for record in views.with_parts(snapshot, view.id()).map_err(unreadable)?.records() {
-            // The first is named whoever wrote it: so other writers learn of their parts.
+            // Always include a record's first change, regardless of its author. This tells other writers which of their
+            // parts to erase.
             let all = views.changes_of(snapshot, record).map_err(unreadable)?.into_iter().enumerate();
             let changes = all
                 .filter(|(nth, (entry, _))| *nth == 0 || entry.origin.member == self.me.member)
@@ -62,13 +67,16 @@ impl NodeCore {
         Ok(Outcome::Statements(receipt, encode_statements(if view.audience().is_some() { "" } else { reason }, &named)))
     }
 
-    /// Leaves room for what other nodes of this member erase meanwhile.
+    /// Returns whether `changes` more erasures fit within three quarters of the limit. The rest is reserved for
+    /// concurrent erasures by this member's other nodes.
     fn may_erase(&self, changes: usize) -> bool {
         self.replica.removals().for_member(self.me.member).erased.len() + changes <= ERASED_MAX / 4 * 3
     }
 
-    /// At a start: the store drops what it has not yet, and what only the list beside the fence knows of, before anything is
-    /// served.
+    /// Completes outstanding erasures at startup, before any request is served.
+    ///
+    /// This includes erasures that appear only in the list next to the fence, as happens after an old store has been
+    /// restored.
     pub(super) fn restore_erasures(&mut self, now: Now) -> anyhow::Result<()> {
         const STALE_STORE: &str = "failed to remove records that were erased after this copy of the store was made";
         let stored = self.views().origins.erasure_ledger();
@@ -83,16 +91,16 @@ impl NodeCore {
                 self.removal_step(now).context(STALE_STORE)?;
             }
         }
-        // A full disk keeps no node from starting; the rest is done when there is room.
+        // A full disk must not prevent startup. The backlog finishes the work once there is space.
         while self.projector.is_erasing() && self.removal_step(now).is_ok() {}
-        // Readers begin with what the store has now.
+        // Discard the updates, because readers initialise from the store after this point.
         self.outputs.clear();
         self.replica.restore_removals(all, &mut Vec::new());
         self.refresh_own_erasures();
         Ok(())
     }
 
-    /// New statements are durable. What fails here is tried again with the backlog.
+    /// Starts applying statements that have just become durable. The backlog retries anything that fails here.
     pub(super) fn on_statements_stored(&mut self, now: Now) {
         self.refresh_own_erasures();
         self.backlog.erasure.next_check = self.backlog.erasure.next_check.min(now.mono.plus(CHECK_INTERVAL_MS.0));
@@ -146,7 +154,8 @@ impl NodeCore {
         self.removal_step(now)
     }
 
-    /// Erases what this member wrote of records that were erased: its answers, and edits that crossed the statement.
+    /// Signs erase statements for this member's changes to erased records: its responses, and edits that were
+    /// concurrent with the erasure.
     pub(super) fn erase_own_contributions(&mut self, now: Now) -> anyhow::Result<()> {
         if self.replica.removals().is_empty()
             || self.projector.is_erasing()
@@ -163,10 +172,10 @@ impl NodeCore {
         for record in
             BTreeSet::from_iter(named.map(|(change, erased)| views.origins.masked_record(change, erased.record)))
         {
-            // One that cannot be read has its turn at a later look.
+            // A record that cannot be read is retried in a later check.
             due.extend(self.changes_to_erase(&snapshot, record).unwrap_or_default());
         }
-        // A record that is not here may only not have come yet.
+        // While this node is catching up, a missing record may not have arrived yet rather than been erased.
         if !due.is_empty() && (!self.replica.is_caught_up() || self.projector.has_work()) {
             self.backlog.erasure.next_check = now.mono.plus(CHECK_INTERVAL_MS.0);
             due.clear();
@@ -174,7 +183,8 @@ impl NodeCore {
         if !self.may_erase(due.len()) {
             due.clear();
         }
-        // Without its statement nobody new would take the entry. That may have been lost with a store, or cut off by a revocation.
+        // Sign statements again that were lost with a store or cut off by a revocation. Without a valid statement, new
+        // nodes would reject the entry whose changes were erased.
         if self.replica.has_complete_own_logs() {
             let lost = forgotten
                 .for_member(self.me.member)
@@ -188,7 +198,9 @@ impl NodeCore {
         self.persist_erasure_list()
     }
 
-    /// This member's changes of a record that a statement names. Anybody can name a record; only its owner can make it vanish.
+    /// Returns this member's changes to `record` if the record has really been erased.
+    ///
+    /// Any member can name a record in a statement, but only its owner's statement erases it.
     fn changes_to_erase(&self, snapshot: &Snapshot, record: RecordId) -> anyhow::Result<Vec<(ChangeRef, RecordId)>> {
         let views = self.views();
         let is_erased = match views.view(snapshot, record)? {

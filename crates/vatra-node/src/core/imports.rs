@@ -1,4 +1,5 @@
-//! Entries that came in a file: taken in like a peer's, answered when what was new of them is durable.
+//! Ingestion of bundle entries. They are validated like entries from a peer, and the result is reported once the new
+//! ones are durable.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,29 +10,29 @@ use vatra_replica::{CheckedLog, Effect, Event, Input, Now};
 use super::{NodeCore, Output};
 use crate::health::metrics::reject_reason;
 
-/// What became of a portion.
+/// The result of importing one batch of entries.
 #[derive(Clone, Debug, Default)]
 pub struct ImportResult {
-    /// Entries that were not held before.
+    /// Number of entries that were not stored before.
     pub new: u64,
-    /// Entries that were.
+    /// Number of entries that were already stored.
     pub duplicates: u64,
-    /// How many were refused for each reason, and one of them in words.
+    /// For each rejection reason, the number of entries and one example message.
     pub rejected: BTreeMap<&'static str, (u64, String)>,
-    /// Entries that contradict what is held: what comes of them is known when the store was looked through.
+    /// Number of entries that conflict with stored entries. Their outcome is known only after a fork check.
     pub fork_suspects: u64,
-    /// Whether the store took what was new; if not, nothing of the portion is kept.
+    /// Whether the new entries were committed. If not, nothing from the batch was stored.
     pub is_stored: bool,
 }
 
-/// What is held, here and elsewhere.
+/// The logs that this node stores and, optionally, the heights that another member stores.
 #[derive(Clone, Debug, Default)]
 pub struct LogInventory {
-    /// Durable contiguous heights here.
+    /// This node's durable frontier.
     pub frontier: Frontier,
-    /// All logs known here, also those of which only entries beyond a gap are held.
+    /// All logs known to this node, including those for which it only has entries beyond a gap.
     pub logs: Vec<LogId>,
-    /// Heights that every node of the member that was asked about is known to hold.
+    /// For each log, the height that every node of the requested member is known to have reached.
     pub member_heights: BTreeMap<LogId, u64>,
 }
 
@@ -51,11 +52,12 @@ impl NodeCore {
         for effect in replica_effects {
             match effect {
                 Effect::Event(Event::FileImported { new, duplicates: held }) => {
-                    // The replica says so only if it could take anything at all. While a batch is lost, it writes no other one.
+                    // The replica emits this event only if it can accept entries. While a lost batch is unresolved, it
+                    // writes no other batch.
                     result.is_stored = self.disk.lost_batch.is_none();
                     (result.new, result.duplicates) = (new, held);
                 }
-                // A file may hold thousands of them: its importer tells them together.
+                // A bundle can cause thousands of rejections, so the importer reports them in aggregate.
                 Effect::Event(Event::Rejected { peer: None, reject }) => {
                     self.metrics.count_rejection(&reject);
                     let rejected =
@@ -70,13 +72,13 @@ impl NodeCore {
         self.imports.insert(number, result);
     }
 
-    /// The round is over: what it was to store is stored, or was lost.
+    /// Emits the results of this round's imports, after the commit has succeeded or failed.
     pub(super) fn finish_imports(&mut self) {
         let done = std::mem::take(&mut self.imports).into_iter();
         self.outputs.extend(done.map(|(import, result)| Output::Imported { import, result }));
     }
 
-    /// What is held here, and of a member's nodes what all are known to hold.
+    /// Returns the local frontier and, if `member` is given, the minimum heights across that member's nodes.
     #[must_use]
     pub fn inventory(&self, member: Option<MemberCode>) -> LogInventory {
         let of_member = |code: MemberCode| {
@@ -92,7 +94,8 @@ impl NodeCore {
     }
 }
 
-/// The lower of a log's height and another node's, if that one holds any of the log.
+/// Returns the minimum of `height` and the other node's height for `log`, or `None` if the other node does not have the
+/// log.
 fn min_height((log, height): (LogId, u64), other: &BTreeMap<LogId, u64>) -> Option<(LogId, u64)> {
     other.get(&log).map(|other_height| (log, height.min(*other_height)))
 }

@@ -1,4 +1,5 @@
-//! Indicators of large alerts that follow their source: those of the core and of all parts as one list.
+//! Three-way merge of indicators when a large alert is updated from its source. The indicators of the core section and
+//! of all parts are treated as one list.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,28 +15,32 @@ use vatra_projection::ProjectionError;
 use super::NodeCore;
 use super::local::LocalError;
 
-/// The sets of an alert's core that say what there is to look for: the first indicators, and where the others stand.
+/// The sets of an alert's core section that describe its indicators: the inline indicators, and references to the parts
+/// that contain the rest.
 pub(super) const INDICATOR_SETS: [&str; 2] = ["indicators", "parts"];
 
-/// What a new state of a source comes to for the indicators of an alert.
+/// The indicator changes that result from a new source state.
 #[derive(Debug, Default)]
 pub(super) struct IndicatorChanges {
-    /// Ops of edits of the core.
+    /// Ops for the core section, one list per edit.
     pub(super) core: Vec<Vec<Op>>,
     /// Creates and edits of parts.
     pub(super) parts: Vec<Change>,
-    /// Names the indicators if source and people changed one differently: it stays as people wrote it.
+    /// The name of the indicators field, if the source and a user changed the same indicator differently. The user's
+    /// version is kept.
     pub(super) kept_field: Option<String>,
 }
 
-/// Whether an op of an alert's core is about its indicators.
+/// Returns whether an op on an alert's core section affects its indicators.
 pub(super) fn is_indicator_op(op: &Op) -> bool {
     matches!(op, Op::Add { set, .. } | Op::Remove { set, .. } if INDICATOR_SETS.contains(&set.as_str()))
 }
 
 impl NodeCore {
-    /// Compares what the source lists now with what it listed before and with what is here. `now` are
-    /// the ops of creates of the new state, or of a part of it.
+    /// Merges the source's new indicators with its previous ones and the alert's current ones.
+    ///
+    /// `new_ops` are the create ops of the new source state. If `is_partial` is set, indicators that they omit are not
+    /// removed.
     pub(super) fn merge_indicators<'a>(
         &self,
         snapshot: &Snapshot,
@@ -73,7 +78,7 @@ impl NodeCore {
     }
 }
 
-/// The indicators that ops leave.
+/// Replays `ops` and returns the resulting indicators by ID.
 fn replay_indicators<'a>(ops: impl IntoIterator<Item = &'a Op>) -> BTreeMap<String, Indicator> {
     let mut listed = BTreeMap::new();
     for op in ops {

@@ -1,4 +1,6 @@
-//! What local callers ask for, worked out in the core so that two calls never race.
+//! Operations that local clients request, with their receipts and errors.
+//!
+//! Operations are evaluated inside the core, one at a time, so concurrent calls cannot race.
 
 use thiserror::Error;
 use vatra_model::change::{Create, Edit, SERIAL, Value, record_id};
@@ -14,22 +16,22 @@ use vatra_store::{ReadError, ReadOnlyReason};
 use super::ReaddressParams;
 use crate::config::NotAdmitted;
 
-/// For whom a call is done, and under which condition.
+/// The client's clearance and the precondition of a call.
 #[derive(Clone, Debug)]
 pub struct CallOptions {
-    /// Records with a stricter label are not there for the caller.
+    /// The client's TLP clearance. Records with a stricter label are treated as nonexistent.
     pub clearance: Tlp,
-    /// The version tags of which the record must have one; any will do when `None`.
+    /// Version tags, one of which must match the record. `None` accepts any version.
     pub versions: Option<Vec<String>>,
 }
 
 impl CallOptions {
-    /// Those of a caller that may read up to a label.
+    /// Returns options for a client with the given clearance and no precondition.
     pub fn with_clearance(clearance: Tlp) -> CallOptions {
         CallOptions { clearance, versions: None }
     }
 
-    /// Whether the caller may work on a record as it is.
+    /// Checks the clearance and the precondition against the record's current view.
     pub(crate) fn check(&self, view: &View) -> Result<(), LocalError> {
         if view.summary().tlp > self.clearance {
             return Err(LocalError::NotFound(view.id()));
@@ -42,162 +44,162 @@ impl CallOptions {
     }
 }
 
-/// One operation.
+/// A write operation requested by a local client.
 #[derive(Clone, Debug)]
 #[expect(missing_docs, reason = "the undocumented fields are self-explanatory")]
 pub enum LocalOp {
-    /// A new record with its parts; one that is already there is left as it is.
+    /// Creates a record and its parts. An existing record is left unchanged.
     Create {
         create: Box<Create>,
-        /// What belongs to it and has no room in it.
+        /// Parts for the indicators that do not fit in the record.
         parts: Vec<Create>,
         class: Class,
     },
-    /// An alert as its source has it now, or a part of that: made if it is not there, else brought up to date.
+    /// Creates an alert from an external source, or updates the alert if it already exists.
     Upsert {
         create: Box<Create>,
-        /// What belongs to it and has no room in it.
+        /// Parts for the indicators that do not fit in the record.
         parts: Vec<Create>,
         class: Class,
-        /// What its source leaves out stays.
+        /// Whether the source state is partial, in which case omitted values are kept.
         is_partial: bool,
     },
-    /// An edit of an alert's core.
+    /// Edits an alert's core section.
     PatchAlert { record: RecordId, patch: Box<AlertPatch> },
-    /// This member's answer to an alert.
+    /// Sets this member's response to an alert.
     Respond { record: RecordId, draft: Box<ResponseDraft> },
-    /// An edit of a contact.
+    /// Edits a contact.
     PatchContact { record: RecordId, patch: Box<ContactPatch> },
-    /// A number for an alert that was made without one.
+    /// Assigns a serial number to an alert that was created without one.
     AssignSerial { record: RecordId, serial: String },
-    /// A new alert for other readers takes the place of this one.
+    /// Supersedes an alert with a new one for a different audience.
     Readdress { record: RecordId, request: ReaddressParams },
-    /// The record's contents are dropped everywhere.
+    /// Erases the record's contents on all nodes.
     Erase { record: RecordId, reason: String },
 }
 
-/// What an operation writes.
+/// The changes that an operation writes.
 #[derive(Clone, Debug)]
 pub(crate) struct Writes {
     pub(crate) class: Class,
-    /// Changes of the record itself. The first tells of all, and its place is the answer.
+    /// Changes to the record itself. The first one represents the whole operation, and the receipt refers to it.
     pub(crate) own: Vec<Change>,
-    /// Changes of its parts.
+    /// Changes to the record's parts.
     pub(crate) parts: Vec<Change>,
-    /// Fields that stay although the record's source changed them.
+    /// Fields whose local value was kept although the source changed them.
     pub(crate) kept_fields: Vec<String>,
-    /// The edit that ends the record whose place it takes.
+    /// The edit that marks the replaced record as superseded.
     pub(crate) superseded: Option<Box<Change>>,
 }
 
 impl Writes {
-    /// One change of a record without parts.
+    /// Returns a write that consists of a single change and no parts.
     pub(crate) fn one(class: Class, change: Change) -> Writes {
         Writes { class, own: vec![change], parts: Vec::new(), kept_fields: Vec::new(), superseded: None }
     }
 }
 
-/// Where an operation's change stands now, durably.
+/// Confirmation that an operation is durable, with the location of its change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Receipt {
-    /// The record.
+    /// The affected record.
     pub record: RecordId,
-    /// The change's place in the stream.
+    /// The change's stream position.
     pub position: Position,
-    /// The log of its entry.
+    /// The log that contains the change's entry.
     pub log: LogId,
-    /// The entry's place there.
+    /// The entry's sequence number in that log.
     pub seq: Seq,
-    /// Whether anything was written; `false` when it was so already.
+    /// Whether anything was written. `false` if the operation had already taken effect.
     pub changed: bool,
-    /// Whether the record is new.
+    /// Whether the operation created the record.
     pub created: bool,
-    /// Fields that stayed as people here wrote them although the record's source changed them.
+    /// Fields that kept a user's value although the record's source changed them.
     pub kept_fields: Vec<String>,
-    /// Members of its audience that cannot open the change.
+    /// Audience members that cannot decrypt the change.
     pub without_key: Vec<MemberCode>,
 }
 
-/// What an operation came to.
+/// The result of a local operation.
 pub type LocalResult = Result<Receipt, LocalError>;
 
-/// An operation was not done. Nothing was changed by it.
+/// The reason why a local operation was rejected. A rejected operation changes nothing.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum LocalError {
-    /// No such record here.
+    /// The record does not exist on this node, or is above the client's clearance.
     #[error("record {0} was not found on this node")]
     NotFound(RecordId),
-    /// A record that the caller may not read has this external id.
+    /// The external ID belongs to a record that the client may not read.
     #[error("external_id belongs to a record that this token cannot access")]
     ExternalIdTaken,
-    /// The same idempotency key came with other content before.
+    /// The idempotency key was previously used with different content.
     #[error("this Idempotency-Key was already used with different content; nothing was stored")]
     KeyReused,
-    /// The record was changed since the caller read it.
+    /// The record has changed since the client read it. Contains the current version tag.
     #[error("the record has been modified; its current version is \"{0}\"")]
     Stale(String),
-    /// Another member's section.
+    /// The section belongs to another member.
     #[error("only nodes of {owners} may edit this record; {member} can respond in its own section")]
     NotWriter {
-        /// Who may.
+        /// The members that may write the section, separated by commas.
         owners: String,
-        /// Who asked.
+        /// The member that attempted the write.
         member: MemberCode,
     },
     /// This member has erased the record.
     #[error("record {0} was erased and cannot be recreated")]
     Erased(RecordId),
-    /// Each node remembers each erased change until it is pruned.
+    /// The member has reached its limit of erased changes. Every node tracks each erased change until it is pruned.
     #[error(
         "this member has reached the limit of erased changes; erasures stop counting after the charter's \
              retention period"
     )]
     TooManyErased,
-    /// The alert has ended.
+    /// The alert is no longer active.
     #[error("the alert is {0} and can no longer be changed; publish a new alert that supersedes it")]
     Ended(AlertStatus),
-    /// A field is not acceptable.
+    /// A field is invalid.
     #[error("{}: {}", .0.field, .0.problem)]
     Invalid(DraftError),
-    /// This node's member may not originate.
+    /// This node's member is an observer and may not publish.
     #[error("{0} is an observer in this federation and cannot publish")]
     Observer(MemberCode),
-    /// The charter does not admit this node.
+    /// The current charter does not admit this node.
     #[error("{0}; this node cannot publish")]
     NotAdmitted(NotAdmitted),
-    /// The sealing key that the charter names for this member is not here.
+    /// This node does not have the sealing key that the charter lists for its member.
     #[error("this node does not have its member's current sealing key, so it cannot publish to a restricted audience")]
     NoSealingKey,
-    /// Each audience takes a log.
+    /// This node has reached its limit of sealed logs. Each audience needs its own log.
     #[error(
         "this node's key has reached its limit of sealed logs: it has {AUDIENCES_MAX} audiences or too many \
              exercises, or their keys were rotated too often"
     )]
     TooManyAudiences,
-    /// The label of a record that everybody can read was to be raised.
+    /// The operation would restrict the TLP label of a record that is not sealed.
     #[error("this record is readable by the whole federation, so its tlp cannot be stricter than green")]
     NotSealed,
     /// The disk is full.
     #[error("the store's disk is full; nothing was stored")]
     StoreFull,
-    /// The disk is failing or read-only, or the store is damaged.
+    /// The disk is failing or read-only, or the store is corrupt.
     #[error("the store is currently read-only: {0}")]
     StoreReadOnly(ReadOnlyReason),
-    /// The store takes writes, but not this one.
+    /// The store is writable, but this commit failed.
     #[error("failed to store the change")]
     NotStored,
-    /// The record's section is at its limit.
+    /// The record's section has reached its limit of changes or bytes.
     #[error(
         "the change has no effect because the record has reached its limit of changes or bytes; publish a new record"
     )]
     NoEffect,
-    /// A stored value is damaged.
+    /// A stored value is corrupt or cannot be read.
     #[error("failed to read the record: {0}")]
     Unreadable(String),
 }
 
 impl LocalError {
-    /// Why a store that takes no writes refuses one.
+    /// Returns the error for a write to a store that is read-only for `reason`.
     pub(crate) fn read_only(reason: ReadOnlyReason) -> LocalError {
         match reason {
             ReadOnlyReason::Full => LocalError::StoreFull,
@@ -213,7 +215,7 @@ impl From<ReadError> for LocalError {
 }
 
 impl LocalOp {
-    /// The record that the operation is about.
+    /// Returns the ID of the record that the operation affects.
     pub(crate) fn record(&self, member: MemberCode) -> RecordId {
         match self {
             LocalOp::Create { create, .. } | LocalOp::Upsert { create, .. } => record_id(member, create),
@@ -226,7 +228,7 @@ impl LocalOp {
         }
     }
 
-    /// How many changes the operation brings at least.
+    /// Returns the minimum number of changes that the operation writes.
     pub(crate) fn change_count(&self) -> usize {
         match self {
             LocalOp::Create { parts, .. } | LocalOp::Upsert { parts, .. } => 1 + parts.len(),
@@ -234,7 +236,7 @@ impl LocalOp {
         }
     }
 
-    /// How urgent the operation is, before the record is known.
+    /// Returns whether the operation is scheduled as urgent. This is decided without loading the record.
     pub(crate) fn is_urgent(&self) -> bool {
         match self {
             LocalOp::Create { create, class, .. } | LocalOp::Upsert { create, class, .. } => {
@@ -245,8 +247,9 @@ impl LocalOp {
         }
     }
 
-    /// What the operation writes to a record as it is here; `None` when it changes nothing. `parts` gives those of an
-    /// alert that are held.
+    /// Returns the changes that apply the operation to `record`, or `None` if the operation changes nothing.
+    ///
+    /// `parts` loads the locally stored parts of an alert, and is only called if indicators change.
     pub(crate) fn into_writes(
         self,
         member: MemberCode,
@@ -291,7 +294,7 @@ impl LocalOp {
     }
 }
 
-/// What a patch writes to an alert with these parts; `None` when it changes nothing.
+/// Returns the changes that apply `patch` to an alert and its `parts`, or `None` if the patch changes nothing.
 pub(crate) fn patch_writes(
     patch: AlertPatch,
     class: Class,
@@ -303,7 +306,7 @@ pub(crate) fn patch_writes(
     let changes = patch.into_changes(member, alert, parts).map_err(LocalError::Invalid)?;
     let edits = changes.core.into_iter().map(|ops| edit(record, SectionId::Core, ops).map(Change::Edit));
     let own = edits.collect::<Result<Vec<Change>, LocalError>>()?;
-    // Whatever changes parts changes the core too.
+    // Every change to a part also changes the core section, so an empty `own` means that nothing changed.
     Ok((!own.is_empty()).then_some(Writes {
         class,
         own,
@@ -313,7 +316,10 @@ pub(crate) fn patch_writes(
     }))
 }
 
-/// An edit of a section as it is here, if it has room for it: one without effect would only alarm others.
+/// Builds an edit that depends on the current state of `section`.
+///
+/// Fails if the section is at its limit. Publishing an edit that has no effect would only cause warnings on other
+/// nodes.
 pub(crate) fn edit(record: &Record, section: SectionId, ops: Vec<Op>) -> Result<Edit, LocalError> {
     let edit = Edit {
         record: record.id(),
@@ -325,7 +331,7 @@ pub(crate) fn edit(record: &Record, section: SectionId, ops: Vec<Op>) -> Result<
     if record.would_quarantine(&edit).is_some() { Err(LocalError::NoEffect) } else { Ok(edit) }
 }
 
-/// Refuses a change of an alert that has ended, unless it settles a dispute.
+/// Rejects changes to an inactive alert, unless it has a disputed cancellation or conflicts to resolve.
 pub(crate) fn check_open(alert: &AlertView) -> Result<(), LocalError> {
     if alert.status != AlertStatus::Active && !alert.cancel_disputed && alert.conflicts.is_empty() {
         return Err(LocalError::Ended(alert.status));
@@ -333,7 +339,7 @@ pub(crate) fn check_open(alert: &AlertView) -> Result<(), LocalError> {
     Ok(())
 }
 
-/// A change as bytes, if it is not too large.
+/// Encodes a change, failing if it exceeds the size limit.
 pub(crate) fn encode_change(change: &Change) -> Result<Vec<u8>, LocalError> {
     let bytes = change.encode();
     let limit = if change.audience().is_some() { PLAIN_BYTES_MAX } else { CHANGE_BYTES_MAX };
@@ -359,7 +365,7 @@ pub(crate) fn check_writer(member: MemberCode, writers: &[MemberCode]) -> Result
     Err(LocalError::NotWriter { owners, member })
 }
 
-/// Whether a record is made in an exercise.
+/// Returns whether `create` creates a record in an exercise.
 pub(super) fn is_exercise(create: &Create) -> bool {
     create.audience.as_ref().is_some_and(|audience| audience.exercise().is_some())
 }

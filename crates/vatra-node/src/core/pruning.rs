@@ -1,5 +1,8 @@
-//! Pruning: now and then a node looks through its member's logs for what has outlived the charter's retention, and signs a
-//! checkpoint. Clocks decide only what a member signs; all nodes then drop the same.
+//! Retention-based pruning.
+//!
+//! A node periodically scans its member's logs for changes that are older than the charter's retention period, and
+//! signs a checkpoint that lists them. Clocks only influence what a member signs; every node then removes exactly the
+//! listed changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,19 +19,22 @@ use vatra_store::Snapshot;
 use super::NodeCore;
 use super::erasure::STEP_INTERVAL_MS;
 
-/// Least and most time between two searches, in milliseconds; between these it is an eighth of the retention.
+/// Minimum and maximum interval between scans, in milliseconds. Within these bounds, the interval is one eighth of the
+/// retention period.
 const SCAN_INTERVAL_MS: (u64, u64) = (2_000, 86_400_000);
-/// Time after a start in which a node hears what the others hold, in milliseconds.
+/// Maximum delay before the first scan, in milliseconds. The delay lets the node learn its peers' frontiers.
 const FIRST_SCAN_DELAY_MS: u64 = 120_000;
-/// Changes, and rows of the stream, that one step looks at.
+/// Number of changes that one step examines.
 const STEP_CHANGES: usize = 32;
+/// Number of stream rows that one step examines.
 const STEP_ROWS: usize = 2_048;
-/// With so many sealed logs of which nothing is left, a node begins a new incarnation, so that they can be closed.
+/// Maximum number of fully pruned logs that this node keeps open. Above this, it starts a new incarnation so that they
+/// can be closed.
 const IDLE_LOGS_MAX: usize = 4;
 
 #[derive(Default)]
 pub(super) struct Pruning {
-    /// The retention that `due` was set for.
+    /// The retention policy for which `due` was computed.
     retention: Option<Retention>,
     due: MonoMs,
     scan: Option<PruneScan>,
@@ -40,32 +46,33 @@ impl Pruning {
     }
 }
 
-/// A log of this member.
+/// Pruning limits of one of this member's logs.
 #[derive(Clone, Copy)]
 struct OwnLog {
-    /// Places below this may be pruned: they are held without a gap, and lie before any fork.
+    /// Height of the contiguous prefix before any fork. Only entries below this height may be pruned.
     height: u64,
-    /// Nobody writes it any more, and it is not forked.
+    /// Whether the log may be closed, which requires that it is no longer written and is not forked.
     may_close: bool,
 }
 
+/// State of an incremental scan for prunable changes.
 struct PruneScan {
     views: Arc<Views>,
     member: MemberCode,
-    /// What ended before this goes.
+    /// Alerts that ended before this time are pruned.
     cutoff: WallMs,
-    /// How far every member holds each log.
+    /// For each log, the height that every member is known to have replicated.
     replicated_heights: BTreeMap<LogId, u64>,
-    /// Members that have written more than is held here.
+    /// Members whose latest entries this node has not received yet.
     behind: BTreeSet<MemberCode>,
-    /// This node has every sealing key that its member ever had.
+    /// Whether this node has every sealing key that its member has ever used.
     has_all_keys: bool,
     logs: BTreeMap<LogId, OwnLog>,
-    /// Logs that are left to look through, each with its next change.
+    /// Logs that remain to be scanned, each with the sequence number and index of its next change.
     remaining: Vec<(LogId, u64, u16)>,
     pruned: Pruned,
     selected: BTreeSet<RecordId>,
-    /// A chosen record that changed after this position may be in force again.
+    /// Stream position up to which no selected record has changed. A record that changes later may be active again.
     verified_to: Position,
 }
 
@@ -90,7 +97,7 @@ impl NodeCore {
         let Some(retention) = retention.as_ref().filter(|_| self.backlog.pruning.due <= now.mono) else {
             return Ok(());
         };
-        // What is still to come may be the edit that keeps an alert in force.
+        // Wait until this node has caught up: a missing entry could be the edit that keeps an alert active.
         let is_in_sync = self.backlog.pruning.is_scanning()
             || self.replica.is_caught_up()
             || self.replica.trust().nodes().all(|node| node.key == self.me.key);
@@ -103,6 +110,7 @@ impl NodeCore {
         let snapshot = self.views().reader.snapshot()?;
         if scan.remaining.is_empty() {
             let since = snapshot.stream_after(scan.verified_to, STEP_ROWS)?;
+            // A selected record changed during the scan. Discard the scan and start again at the next interval.
             if since.rows.iter().any(|row| !row.is_notice() && scan.selected.contains(&row.record)) {
                 return Ok(());
             }
@@ -144,7 +152,8 @@ impl NodeCore {
             )
         });
         let logs = BTreeMap::from_iter(own);
-        // A clock that has jumped ahead must not prune what is in force.
+        // Use the earlier of our clock and the peers' clocks, so that a clock that jumped ahead cannot prune active
+        // alerts.
         let today = self.replica.median_remote_clock().map_or(now.wall, |theirs| theirs.min(now.wall));
         PruneScan {
             views: self.views().clone(),
@@ -163,7 +172,7 @@ impl NodeCore {
 
     fn finish_scan(&mut self, snapshot: &Snapshot, mut scan: PruneScan) {
         let known = self.replica.removals().for_member(self.me.member).clone();
-        // Another node of this member may have signed a checkpoint meanwhile.
+        // Another node of this member may have signed a checkpoint during the scan.
         scan.pruned.merge(&known.pruned);
         let mut has_changed = scan.pruned != known.pruned;
         for old in &known.checkpoints {
@@ -200,7 +209,7 @@ impl NodeCore {
         );
     }
 
-    /// Signs all again if the valid checkpoints that are held here do not say all that this member has pruned.
+    /// Signs a new checkpoint if the valid stored checkpoints do not cover everything that this member has pruned.
     pub(super) fn reissue_lost_checkpoint(&mut self, snapshot: &Snapshot) {
         let (known, mut covered) = (self.replica.removals().for_member(self.me.member).clone(), Pruned::default());
         for by in &known.checkpoints {
@@ -223,16 +232,16 @@ impl PruneScan {
         if seq >= self.replicated_heights[&log] {
             return;
         }
-        // What cannot be read or opened stays.
+        // Keep entries that cannot be read or decrypted.
         let Ok(entry) = self.views.entry(snapshot, log, Seq(seq)) else {
             return self.remaining.push((log, seq + 1, 0));
         };
-        // Stamps grow along a log.
+        // HLC timestamps increase along a log, so all later entries are also too recent.
         if entry.entry.header.hlc.wall() >= self.cutoff {
             return;
         }
         let group = self.prune_group(snapshot, &entry, index).unwrap_or_default();
-        // Near the bound only such go as join a range.
+        // Once half of the range limit is used, only prune changes that extend an existing range.
         let has_capacity = self.pruned.ranges().len() < RANGES_MAX / 2 || self.pruned.has_entry(log, seq - 1);
         if has_capacity && group.iter().all(|(entry, _)| self.is_replicated(entry)) {
             group.iter().for_each(|(entry, index)| self.add(entry, *index));
@@ -241,7 +250,8 @@ impl PruneScan {
         self.remaining.push(if is_done { (log, seq + 1, 0) } else { (log, seq, index + 1) });
     }
 
-    /// The changes of this member that go if this one does, itself among them; none if it stays.
+    /// Returns this member's changes that must be pruned together with the given change, including that change. Returns
+    /// an empty list if the change must be kept.
     fn prune_group(
         &mut self,
         snapshot: &Snapshot,
@@ -250,11 +260,12 @@ impl PruneScan {
     ) -> anyhow::Result<Vec<(Arc<DecodedEntry>, u16)>> {
         let (views, header, mut group) = (&self.views, &entry.entry.header, vec![(entry.clone(), index)]);
         if self.pruned.has_change(header.log, header.seq, index) {
-            // Its header may have stayed as the last of the log.
+            // The change is already pruned, but its header may have been kept because it was the last in the log.
             return Ok(group);
         }
         if let Some(Statement::Erase { changes, .. }) = entry.statement(index) {
-            // A member that hears of it late needs the statement to erase its answers.
+            // Keep the statement while recent changes remain: a member that receives it late needs it to erase its
+            // responses.
             for record in
                 BTreeSet::from_iter(changes.iter().map(|(change, record)| views.origins.masked_record(change, *record)))
             {
@@ -273,7 +284,7 @@ impl PruneScan {
             }
             return Ok(group);
         }
-        // A sealed record may only seem gone, to a node that lacks one of its member's keys.
+        // A sealed record may only appear to be gone if this node lacks one of its member's keys.
         let can_decrypt = !entry.origin.is_sealed() || self.has_all_keys;
         let sees_all = can_decrypt && self.behind.is_empty();
         let is_gone = |record| has_position(snapshot, record).map(|has| !has && sees_all);
@@ -309,7 +320,9 @@ impl PruneScan {
         Ok(group)
     }
 
-    /// Whether every member holds an entry. Heights say nothing of what lies past a fork, so that is never pruned.
+    /// Returns whether every member has replicated `entry`, or a revocation has cut it off.
+    ///
+    /// Heights do not cover entries past a fork, so those are never pruned.
     fn is_replicated(&self, entry: &DecodedEntry) -> bool {
         self.views.is_past_end(entry)
             || self.replicated_heights.get(&entry.stored).is_some_and(|height| entry.entry.header.seq.0 < *height)
@@ -323,7 +336,7 @@ impl PruneScan {
             return;
         };
         self.pruned.add_change(header.log, header.seq, index, header.change_count);
-        // The last header is the head of the log in every frontier.
+        // Keep the last header, because it is the log's head in every frontier.
         if header.seq.0 + 1 < log.height {
             self.pruned.add_header(header.log, header.seq);
         }

@@ -1,4 +1,4 @@
-//! Telling the events of entries again that were put back after damage.
+//! Re-emission of events for entries that were repaired after corruption.
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -12,12 +12,12 @@ use vatra_stream::StoredEvent;
 
 use super::{NodeCore, Output, ReaderUpdate};
 
-/// Events that are told in one go.
+/// Maximum number of events that one commit re-emits.
 const EVENTS_MAX: usize = 16;
-/// Bytes of views after which no further one is told in it.
+/// Total size of views at which a batch is full.
 const BYTES_MAX: usize = 4 << 20;
 
-/// Events that are told again in one commit.
+/// Events that are re-emitted in one commit.
 #[derive(Default)]
 struct ReemitBatch {
     commit: Commit,
@@ -27,7 +27,9 @@ struct ReemitBatch {
 }
 
 impl NodeCore {
-    /// Tells the next events again that are due. What cannot be read yet stays due until another entry is put back.
+    /// Re-emits the next batch of pending events.
+    ///
+    /// An event that is still unreadable stays pending until another entry is repaired.
     pub(super) fn reemit_events(&mut self, now: Now) -> anyhow::Result<()> {
         let Some(after) = self.backlog.reemit_cursor else { return Ok(()) };
         let snapshot = self.projector.views.reader.snapshot()?;
@@ -42,28 +44,30 @@ impl NodeCore {
             last = position;
         }
         self.commit_reemit_batch(batch)?;
+        // Advance the cursor only after the commit, so that a failed commit retries the same batch.
         self.backlog.reemit_cursor = has_more.then_some(last);
         Ok(())
     }
 
-    /// Tells one event again if it can be read, and takes its row away.
+    /// Adds the event at `position` to `batch` under a new position and clears its pending marker. Does nothing if the
+    /// event is unreadable.
     fn reemit_event(&self, now: Now, snapshot: &Snapshot, position: Position, batch: &mut ReemitBatch) {
         let next = Position(self.disk.next_position().0 + batch.commit.stream.len() as u64);
         let read = || -> anyhow::Result<Option<(StreamRow, StoredEvent, IdRow)>> {
-            let row = snapshot.stream_row(position)?.ok_or_else(|| anyhow!("stream row is missing"))?;
+            let row = snapshot.stream_row(position)?.ok_or_else(|| anyhow!("event not found in the store"))?;
             let known = batch.ids.get(&row.record).copied();
             let id = known.map_or_else(|| snapshot.id(row.record), |id| Ok(Some(id)))?;
-            let id = id.ok_or_else(|| anyhow!("ID row of the record is missing"))?;
+            let id = id.ok_or_else(|| anyhow!("the event's record is missing from the ID index"))?;
             let row = StreamRow { position: next, received: now.wall, ..self.projector.views.origins.unmasked(row) };
             let event = self.projector.views.event(snapshot, &row, expiry::watermark(snapshot)?)?;
             let Some(event) = event else { return Ok(None) };
-            // One that takes a change back keeps what that was told with.
+            // A retraction keeps the summary with which the retracted change was emitted.
             let is_retraction = event.event_type.is_retraction();
             let summary = event.summary.filter(|_| !is_retraction).map_or(row.summary, |summary| summary.to_bytes());
             let row = StreamRow { summary, ..row };
             Ok(Some((row, event, id)))
         };
-        // What made a panic is an event of its own; the others are told all the same.
+        // Contain a panic to this one event, so that the others are still re-emitted.
         let result = catch_unwind(AssertUnwindSafe(read)).unwrap_or_else(|_| {
             self.metrics.projector.panics.inc();
             Err(anyhow!("reading the event panicked"))
@@ -78,7 +82,7 @@ impl NodeCore {
                 batch.update.events.push(event);
                 batch.commit.stream.push(row);
             }
-            // Its record is not shown any more.
+            // The record is no longer visible.
             Ok(None) => {}
             Err(error) => {
                 tracing::debug!(

@@ -1,4 +1,4 @@
-//! Writing for an audience: whose keys a change is sealed to, and giving an alert to other readers.
+//! Sealed writes: selects the keys that a change is encrypted to, and readdresses alerts to a different audience.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,34 +21,36 @@ use super::NodeCore;
 use super::calls::Outcome;
 use super::local::{LocalError, Writes, check_open, check_writer, patch_writes};
 
-/// All that the earlier readers of an alert are told: the reason may be about them.
+/// Timeline text for the previous audience of a readdressed alert. It omits the reason, which may concern those
+/// members.
 const REPLACED: &str =
     "Replaced by a version for other readers. If you do not have it, no newer version is shared with you.";
 
-/// What the reason for a change of audience begins with in the timeline.
+/// Prefix of the timeline entry that records why an alert was readdressed.
 const REASON_PREFIX: &str = "Readdressed: ";
 
-/// What a node seals and opens with.
+/// The keys and settings with which a node seals and decrypts entries.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct SealingConfig {
-    /// The member's sealing keys; none at a node that only relays.
+    /// The member's sealing keys. Empty on a relay-only node.
     pub keys: SealingKeys,
-    /// Members that get no wrap, because their key is thought to be stolen.
+    /// Members for which no log key is wrapped, because their sealing key may be compromised.
     pub hold: Vec<MemberCode>,
 }
 
-/// An alert is to have other readers.
+/// A request to readdress an alert to a different audience.
 #[derive(Clone, Debug)]
 pub struct ReaddressParams {
-    /// Who they are; `None` for the federation.
+    /// The new audience, or `None` for the whole federation.
     pub audience: Option<Audience>,
-    /// Its label from now on, if that changes.
+    /// The new TLP label, or `None` to keep the current one.
     pub tlp: Option<Tlp>,
-    /// Why, for the new readers.
+    /// The reason, which is shown only to the new audience.
     pub reason: Option<TimelineEntry>,
 }
 
-/// The readers of audiences, kept until the charter names other keys: trying a key takes longer than sealing an alert.
+/// Cache of the recipient keys of each audience, because validating a key costs more than sealing an alert. An entry is
+/// replaced when the charter lists different keys.
 #[derive(Default)]
 pub(super) struct ReadersCache {
     hold: Vec<MemberCode>,
@@ -73,15 +75,15 @@ impl ReadersCache {
 }
 
 impl NodeCore {
-    /// Seals and opens with these keys from now on. Says whether records that were stored earlier can be read again.
+    /// Replaces the sealing keys and settings. Returns whether previously stored records have become readable again.
     ///
     /// # Errors
-    /// The store cannot be read.
+    /// Fails if the store cannot be read.
     pub fn set_sealing(&mut self, sealing: SealingConfig) -> Result<bool, ProjectionError> {
         self.calls.readers = ReadersCache { hold: sealing.hold, cache: BTreeMap::new() };
         let has_reopened = self.projector.set_keys(sealing.keys)?;
         if has_reopened {
-            // What was revoked while the key was away is taken back now.
+            // Apply the revocations that took effect while the key was unavailable.
             self.projector.apply_charter(self.replica.trust().charter(), &self.projector.views.reader.snapshot()?)?;
         }
         for (_, origin) in self.projector.views.origins.sealed() {
@@ -90,7 +92,7 @@ impl NodeCore {
         Ok(has_reopened)
     }
 
-    /// For whom a change is sealed; `None` if it is for the federation.
+    /// Returns the recipients to which `change` must be sealed, or `None` if it is for the whole federation.
     pub(super) fn readers_of(&mut self, change: &Change) -> Result<Option<Arc<Readers>>, LocalError> {
         let Some(audience) = change.audience() else { return Ok(None) };
         let readers = self.calls.readers.get(audience, self.replica.trust().charter());
@@ -98,7 +100,8 @@ impl NodeCore {
         Ok(Some(readers))
     }
 
-    /// Whether this node can write for these readers. A new record must reach one of the others that it names.
+    /// Checks that this node can write for `readers`. If a new record names other members, at least one of them must be
+    /// able to decrypt it.
     pub(crate) fn check_readers(&self, readers: &Readers, is_new: bool) -> Result<(), LocalError> {
         if readers.key_of(self.me.member).is_none_or(|key| !self.projector.keys().contains(key)) {
             return Err(LocalError::NoSealingKey);
@@ -123,7 +126,7 @@ impl NodeCore {
         Ok(())
     }
 
-    /// A new alert that says what this one does, and the edit that ends this one.
+    /// Builds a copy of `alert` for the new audience, and the edit that marks the original as superseded.
     pub(super) fn readdress(
         &self,
         now: Now,
@@ -158,14 +161,14 @@ impl NodeCore {
         draft.audience = request.audience.as_ref().map(Audience::codes);
         draft.tlp = request.tlp.unwrap_or(alert.tlp);
         draft.supersedes = vec![alert.id];
-        // Reasons for earlier changes of audience were meant for the readers of then.
+        // Drop the reasons for earlier readdressing, which were meant for the audience at that time.
         draft.timeline.retain(|entry| entry.text != REPLACED && !entry.text.starts_with(REASON_PREFIX));
         draft.timeline.extend(
             request.reason.map(|entry| TimelineEntry { text: format!("{REASON_PREFIX}{}", entry.text), ..entry }),
         );
         draft.check().map_err(LocalError::Invalid)?;
         let class = draft.class();
-        // Named after the old alert, so that a repeated call finds it.
+        // Derive the new ID from the old one, so that a retried call finds the same record.
         let AlertCreates { alert: create, parts } =
             draft.into_creates(member, alert.id.0).map_err(LocalError::Invalid)?;
         let new = record_id(member, &create);

@@ -10,7 +10,7 @@ use super::*;
 use crate::config::NodeConfig;
 use crate::tests::{draft, lab_directory};
 
-/// A core whose rounds the test makes itself, by a clock of its own.
+/// A core that the test drives round by round with a simulated clock.
 struct Fixture {
     core: NodeCore,
     ms: u64,
@@ -36,7 +36,7 @@ impl Fixture {
         Now { mono: MonoMs(self.ms), wall: WallMs(1_764_000_000_000 + self.ms) }
     }
 
-    /// One round with a call: its number.
+    /// Runs one round with a call and returns the call's identifier.
     fn submit(&mut self, ops: Vec<LocalOp>) -> u64 {
         (self.ms, self.calls) = (self.ms + 10, self.calls + 1);
         let call = CoreInput::Call { call: self.calls, ops, options: CallOptions::with_clearance(Tlp::Red) };
@@ -48,7 +48,7 @@ impl Fixture {
         self.calls
     }
 
-    /// One round with a call: its answer, if it is given in this round.
+    /// Runs one round with a call and returns its results, if the call completed in that round.
     fn round(&mut self, ops: Vec<LocalOp>) -> Option<Vec<LocalResult>> {
         let call = self.submit(ops);
         self.results.remove(&call)
@@ -75,7 +75,7 @@ fn rejected_publication_does_not_block_later_ones() {
 #[test]
 fn signing_stops_when_fence_cannot_be_raised() {
     let mut fixture = Fixture::new();
-    // What a full disk does: the fence held does not cover what waits.
+    // Simulate a full disk with a fence that cannot be written and does not cover the pending change.
     let unwritable =
         Fence::load(&fixture.dir.path().join("no such directory/fence")).expect("a missing fence file loads as absent");
     let good = std::mem::replace(&mut fixture.core.disk.fence, unwritable);
@@ -132,7 +132,7 @@ fn entry_quarantined_by_other_version_is_retried() {
     let mut fixture = Fixture::new();
     let results = fixture.round(vec![draft("one"), draft("two")]).expect("call completes");
     let receipt = results[0].as_ref().expect("operation succeeds");
-    // The row of an earlier version, which could not take the entry.
+    // Build a quarantine row as written by an earlier version that crashed on the entry.
     let quarantine_row = |reason: &str, version: &str| {
         let (mut row, at) = (vec![u8::try_from(reason.len()).expect("short")], WallMs(1));
         row.extend_from_slice(reason.as_bytes());

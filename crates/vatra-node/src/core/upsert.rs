@@ -1,4 +1,4 @@
-//! Records that are there already when they are created again: by a repeated call, or because their source has changed.
+//! Creation of records that already exist: idempotent retries, and updates of alerts whose external source has changed.
 
 use vatra_model::change::{ISSUED_AT, IdSource, Op, SERIAL, Value, record_id};
 use vatra_model::schema::alert_elements::{SourceState, write_element};
@@ -15,7 +15,7 @@ use super::indicators::{INDICATOR_SETS, IndicatorChanges, is_indicator_op};
 use super::local::{CallOptions, LocalError, LocalOp, Writes, check_open, check_writer, edit};
 
 impl NodeCore {
-    /// What comes of creating a record that is there.
+    /// Evaluates a create or upsert operation whose record already exists.
     pub(super) fn create_existing(
         &self,
         snapshot: &Snapshot,
@@ -72,7 +72,7 @@ impl NodeCore {
             }
             (LocalOp::Create { create, parts, class }, _) => {
                 let is_idempotent = matches!(create.id_source, IdSource::Nonce(_));
-                // An idempotency key stands for one content.
+                // An idempotency key must always be used with the same content.
                 if is_idempotent && !self.was_created_with(snapshot, id, &create.ops)? {
                     return Err(LocalError::KeyReused);
                 }
@@ -85,7 +85,8 @@ impl NodeCore {
                             return Err(LocalError::KeyReused);
                         }
                         Some(_) => {}
-                        // The node stopped between the two, and the caller had no answer.
+                        // The node stopped after storing the alert but before storing this part, so the client got no
+                        // response.
                         None if named.iter().any(|named| named.id == part_id) => {
                             missing_parts.push(Change::Create(part))
                         }
@@ -99,7 +100,8 @@ impl NodeCore {
         }
     }
 
-    /// Whether a record's create said the same. One that cannot be read is not held against the caller.
+    /// Returns whether the record was created with `ops`, ignoring the issue time and serial number. Also returns
+    /// `true` if the original create cannot be decoded.
     fn was_created_with(&self, snapshot: &Snapshot, id: IdRow, ops: &[Op]) -> Result<bool, LocalError> {
         let Some(row) = snapshot.stream_row(id.created)? else { return Ok(true) };
         let first =
@@ -111,8 +113,10 @@ impl NodeCore {
     }
 }
 
-/// Whether a state is newer than all that the alert's source gave it. Where the source tells no time, whatever differs
-/// from the last state is; where it gives several states one time, one that was there before is old.
+/// Returns whether `state` is newer than every state that the alert has received from its source.
+///
+/// Without timestamps, any state that differs from the latest one is newer. With equal timestamps, a state is newer
+/// unless it has been seen before.
 fn is_newer_state(alert: &AlertView, state: &SourceState) -> bool {
     let Some(newest) = alert.newest_source_state() else { return true };
     let was_seen = alert.source_states.iter().any(|known| known.hash == state.hash);
@@ -123,14 +127,14 @@ fn is_newer_state(alert: &AlertView, state: &SourceState) -> bool {
     }
 }
 
-/// The op that notes a state as the newest.
+/// Returns the op that records `state` as the alert's newest source state.
 fn source_state_op(alert: &AlertView, state: SourceState) -> Op {
     let number = alert.source_states.iter().map(|known| known.number).max().unwrap_or(0).saturating_add(1);
     let state = SourceState { number, ..state };
     Op::Add { set: SOURCE_STATES.to_owned(), key: state.hash.clone(), value: Value::Text(write_element(&state)) }
 }
 
-/// The same change with one more op.
+/// Appends `op` to a create or edit. Other changes are returned unmodified.
 fn with_op(mut change: Change, op: &Op) -> Change {
     match &mut change {
         Change::Create(create) => create.ops.push(op.clone()),

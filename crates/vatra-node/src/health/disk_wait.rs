@@ -1,5 +1,7 @@
-//! Whether the driver waits for its disk. A disk may take minutes over a write, or never finish it: nothing can be taken
-//! back then, but readers and callers need not wait along.
+//! Detection of stalled disk writes.
+//!
+//! A write can take minutes or never finish, and it cannot be cancelled. Tracking its duration lets other threads
+//! reject new requests instead of queueing them behind it.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -10,10 +12,10 @@ use vatra_api::{ServiceError, ServiceErrorKind};
 
 use crate::health::metrics::Metrics;
 
-/// How long a write takes before callers are told instead of waiting for it.
+/// Duration after which a write counts as stalled and new write requests are rejected.
 const STALL_THRESHOLD: Duration = Duration::from_secs(5);
 
-/// Since when the present write is under way, and how long writes take.
+/// Tracker for the start time of the current write, and for commit metrics.
 #[derive(Debug)]
 pub struct DiskWait {
     since: Mutex<Option<Instant>>,
@@ -32,7 +34,7 @@ impl DiskWait {
         }
     }
 
-    /// The same of a commit, which is counted.
+    /// Runs a commit like `track`, and records its outcome and duration in the metrics.
     pub(crate) fn commit<E>(&self, write: impl FnOnce() -> Result<(), E>) -> Result<(), E> {
         let began = Instant::now();
         let written = self.track(write);
@@ -46,7 +48,7 @@ impl DiskWait {
         written
     }
 
-    /// Writes, and lets others see meanwhile that this thread waits.
+    /// Runs `write` and exposes its start time to other threads until it returns.
     pub(crate) fn track<T>(&self, write: impl FnOnce() -> T) -> T {
         self.set(Some(Instant::now()));
         let result = write();
@@ -54,15 +56,15 @@ impl DiskWait {
         result
     }
 
-    /// When the write under way began, if there is one.
+    /// Returns the start time of the write in progress, if there is one.
     pub(crate) fn write_started_at(&self) -> Option<Instant> {
         *self.since.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Refuses what would have to wait for a disk that does not answer.
+    /// Checks that the disk is responsive.
     ///
     /// # Errors
-    /// The write under way has taken too long already.
+    /// Fails if the current write has taken longer than the stall threshold.
     pub(crate) fn check(&self) -> Result<(), ServiceError> {
         let Some(waited) =
             self.write_started_at().map(|since| since.elapsed()).filter(|waited| *waited > STALL_THRESHOLD)

@@ -1,4 +1,4 @@
-//! What the rules judge: plain values, gathered from a running node or from a directory.
+//! Input of the diagnostic rules: plain data collected from a running node or from a node directory.
 
 use std::fs;
 use std::io;
@@ -14,102 +14,103 @@ use vatra_store::ReadOnlyReason;
 use super::{RosterContact, STARTUP_GRACE_MS, SealingFacts};
 use crate::config::{Change, NodeConfig, NotAdmitted};
 
-/// Everything known about a node at one moment.
+/// A snapshot of a node's state for diagnosis.
 #[derive(Clone, Debug)]
 pub(crate) struct Facts {
-    /// When it was looked at.
+    /// Time at which the facts were collected.
     pub at: WallMs,
-    /// Key, name and member of the node.
+    /// The node's key, name and member.
     pub identity: (NodeKey, String, MemberCode),
-    /// Where its files are.
+    /// Locations of the node's files.
     pub paths: NodePaths,
-    /// The process runs and is since when; `None` when the directory alone was looked at.
+    /// Start time of the process, or `None` if only the directory was examined.
     pub running_since: Option<WallMs>,
-    /// Incarnations of the store, the present one last.
+    /// The store's incarnations, oldest first.
     pub incarnations: Vec<IncarnationInfo>,
-    /// Incarnations of this node's key that this store never began, with when the last entry that is held of each was written.
+    /// Incarnations of this node's key that this store did not open, each with the time of its newest stored entry.
     pub foreign_incarnations: Vec<(Incarnation, WallMs)>,
-    /// Of a stopped node: why its next start opens a new incarnation, if it does.
+    /// For a stopped node, the reason why the next start will open a new incarnation, if it will.
     pub next_incarnation: Option<String>,
-    /// The store.
+    /// State of the store.
     pub store: StoreFacts,
-    /// Forked logs.
+    /// Logs that are known to be forked.
     pub forks: Vec<ForkStatus>,
-    /// Entries of revoked keys that are kept as evidence.
+    /// Entries from revoked keys that are kept as evidence.
     pub revoked: Vec<RevokedEntries>,
-    /// The members as the node sees them; empty when it does not run.
+    /// Status of each member as seen by this node. Empty for a stopped node.
     pub members: Vec<MemberStatus>,
-    /// Nodes that the configuration names as peers.
+    /// Nodes that are configured as peers.
     pub peers: Vec<NodeKey>,
-    /// It dials nobody: no peer is listed, and it does not take them from the charter.
+    /// Whether the node dials no peers, because none are listed and it does not take them from the charter.
     pub has_no_peers: bool,
-    /// Keys with which two processes run, this node's or those of peers.
+    /// Node keys, this node's or a peer's, that two processes are using at once.
     pub shared_keys: Vec<SharedKey>,
-    /// What the API shows clients over TLS.
+    /// The API's TLS certificate, if TLS is enabled.
     pub api_certificate: Option<ApiCertificate>,
-    /// Certificates in use: the node's own first, then those of the configured peers.
+    /// The configured certificates: this node's first, then those of its peers.
     pub certificates: Vec<NodeCertificate>,
-    /// Certificates heard of meanwhile, which may be newer.
+    /// Certificates received from other nodes, which may be newer than the configured ones.
     pub received_certificates: Vec<NodeCertificate>,
-    /// Why the charter in force does not admit this node, if it does not.
+    /// The reason why the current charter does not admit this node, if it does not.
     pub not_admitted: Option<NotAdmitted>,
-    /// Epochs of the charter in force and of the one beside the configuration.
+    /// Epochs of the current charter and of the charter file in the node directory.
     pub charter_epochs: (u64, u64),
-    /// Nodes whose charter has another epoch than ours under the same number, as `LT/lt-1`.
+    /// Nodes whose charter differs from ours at the same epoch number, formatted as `LT/lt-1`.
     pub other_charters: Vec<String>,
-    /// The newest changes without effect.
+    /// The most recently quarantined changes.
     pub quarantine: Vec<QuarantineStatus>,
-    /// Traffic since the start.
+    /// Counters since the node started.
     pub traffic: TrafficCounters,
-    /// The node runs and reaches no majority of its site's voters.
+    /// Whether the node is running but cannot reach a majority of its site's voters.
     pub lacks_site_quorum: bool,
-    /// Its sealing keys, if it runs: those of a stopped node may be with its service manager.
+    /// State of the sealing keys. Collected only from a running node, because a stopped node's keys may be supplied by
+    /// its service manager.
     pub sealing: SealingFacts,
-    /// The site's named subscriptions, if it runs.
+    /// The site's named subscriptions. Empty for a stopped node.
     pub subscriptions: Vec<vatra_api::NamedSubscription>,
-    /// Drills under way.
+    /// Active drills.
     pub cuts: Vec<CutStatus>,
-    /// What is odd in the configuration.
+    /// Configuration warnings.
     pub warnings: Vec<String>,
-    /// What a running node does not run with of the configuration on its disk, or why that cannot be used.
+    /// Configuration changes on disk that the running node has not applied, or the error that makes the file unusable.
     pub unapplied: Result<Vec<Change>, String>,
-    /// Time of the highest stamp that the store knows; stamps order changes and never go back.
+    /// Wall-clock component of the store's highest HLC timestamp. These timestamps order changes and never decrease.
     pub hlc_time: WallMs,
-    /// Contacts on the roster of the node's member, of a running node.
+    /// Contacts on the member's own roster. Empty for a stopped node.
     pub contacts: Vec<RosterContact>,
 }
 
 impl Facts {
-    /// Whether the node started a moment ago.
+    /// Returns whether the node is within its startup grace period.
     pub(super) fn is_in_grace_period(&self) -> bool {
         self.running_since.is_some_and(|since| self.at.0.saturating_sub(since.0) < STARTUP_GRACE_MS)
     }
 
-    /// Whether a drill cuts the node off from a member.
+    /// Returns whether a drill cuts this node off from `member`.
     pub(super) fn cuts_off(&self, member: &MemberStatus) -> bool {
         self.cuts.iter().any(|cut| cut.members.is_empty() || cut.members.contains(&member.member))
     }
 }
 
-/// Where a node's files are.
+/// Locations of a node's files.
 #[derive(Clone, Debug)]
 pub(crate) struct NodePaths {
     /// The node directory.
     pub dir: PathBuf,
     /// The store directory.
     pub store: PathBuf,
-    /// The keys were made for a lab.
+    /// Whether the node's key was generated for a lab.
     pub is_lab: bool,
 }
 
-/// The certificate with which the API is served over TLS.
+/// The API's TLS certificate.
 #[derive(Clone, Debug)]
 pub(crate) struct ApiCertificate {
-    /// Its file.
+    /// Path of the certificate file.
     pub file: PathBuf,
-    /// When it begins and expires; `None` if there is none that could be shown.
+    /// Start and end of the validity period, or `None` if no usable certificate is loaded.
     pub validity: Option<(WallMs, WallMs)>,
-    /// Why what stands in its files now cannot be used.
+    /// The reason why the current certificate files cannot be used, if they cannot.
     pub error: Option<String>,
 }
 
@@ -120,87 +121,87 @@ impl ApiCertificate {
     }
 }
 
-/// A key with which two processes run.
+/// A node key that two processes are using at once.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct SharedKey {
-    /// Whose key it is, as `LT/lt-1`; `None` for this node's.
+    /// The key's node, formatted as `LT/lt-1`, or `None` for this node.
     pub node: Option<String>,
-    /// Where the two are.
+    /// Addresses of the two processes.
     pub addresses: [SocketAddr; 2],
-    /// Since when it is known.
+    /// Time at which the conflict was detected.
     pub since: WallMs,
 }
 
-/// Entries past the last valid one of a log whose key is revoked.
+/// Entries that follow the last valid entry in a log of a revoked key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RevokedEntries {
     pub log: LogId,
-    /// Name and member of the node whose key it was.
+    /// Name of the node that owned the key.
     pub name: String,
     pub member: MemberCode,
-    /// How many were read, strays among them.
+    /// Number of entries that were read, including strays.
     pub entries: u64,
-    /// How many more cannot be read, and so tell nothing of what they touch.
+    /// Number of additional entries that could not be read, whose records are therefore unknown.
     pub unreadable: u64,
-    /// There are more entries or records than these.
+    /// Whether there are more entries or records than are reported here.
     pub is_truncated: bool,
-    /// The records that they touch.
+    /// The records that the entries affect.
     pub records: Vec<RecordId>,
 }
 
-/// How the store is.
+/// State of the store and its disk.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct StoreFacts {
-    /// Why it takes no writes, if it does not.
+    /// The reason why the store is read-only, if it is.
     pub read_only_reason: Option<ReadOnlyReason>,
-    /// Since when it takes none.
+    /// Time at which the store became read-only.
     pub read_only_since: Option<WallMs>,
-    /// Rows found damaged.
+    /// Number of corrupt rows found.
     pub corrupt_rows: u64,
-    /// Bytes free on its disk for this process; `None` when the system does not say.
+    /// Bytes available to this process on the store's disk, or `None` if unknown.
     pub free_bytes: Option<u64>,
-    /// Whether there is a store at all.
+    /// Whether the store exists.
     pub exists: bool,
-    /// There is none, though the fence beside it tells that there was one.
+    /// Whether the store is missing although the fence shows that one existed.
     pub is_lost: bool,
-    /// No peer has said what it holds since the present incarnation began.
+    /// Whether no peer has reported its frontier since the current incarnation was opened.
     pub is_unconfirmed: bool,
-    /// It was not compacted since something was erased.
+    /// Whether the store has not been compacted since the last erasure.
     pub has_erased_pages: bool,
-    /// Members that pruning does not wait for; `None` if nothing is pruned.
+    /// Members that pruning does not wait for, or `None` if no retention period is set.
     pub waived: Option<Vec<MemberCode>>,
-    /// Stores put aside beside it, or left behind by a command that was cut short, with their bytes.
+    /// Paths and sizes in bytes of unused stores next to this one, either set aside or left by an interrupted command.
     pub old_copies: Vec<(PathBuf, u64)>,
 }
 
-/// What went through a running node since it started.
+/// Counters of a running node since it started.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct TrafficCounters {
-    /// Items that wait for the driver.
+    /// Number of items in the driver's mailbox.
     pub queued: u64,
-    /// What peers sent and was refused, by reason.
+    /// Number of rejected items from peers, by reason.
     pub rejected: Vec<(&'static str, u64)>,
-    /// Pushes left to catch-up because a queue was full.
+    /// Pushes dropped because a queue was full. Catch-up delivers them later.
     pub shed: u64,
-    /// Pushed entries left to catch-up because their origin was too fast.
+    /// Pushed entries dropped because their origin exceeded its rate limit. Catch-up delivers them later.
     pub throttled: u64,
-    /// Changes of a newer version.
+    /// Changes written by a newer software version.
     pub newer: u64,
-    /// Commits that failed.
+    /// Number of failed commits.
     pub commits_failed: u64,
-    /// Panics caught.
+    /// Number of caught panics.
     pub panics: u64,
-    /// Acts that could not be written to the audit log since it last could.
+    /// Audit events dropped since the last successful write to the audit log.
     pub unaudited: u64,
 }
 
-/// Bytes free for this process on the disk of a path.
+/// Returns the bytes available to this process on the file system that contains `path`.
 pub(crate) fn free_space(path: &Path) -> Option<u64> {
     let disk = rustix::fs::statvfs(path).ok()?;
     Some(disk.f_bavail.saturating_mul(disk.f_frsize))
 }
 
-/// Stores beside a store that nothing uses any more, with their bytes.
+/// Returns the unused store directories (`<store>.*`) next to `store`, with their sizes in bytes.
 pub(crate) fn old_copies(store: &Path) -> Vec<(PathBuf, u64)> {
     let (Some(parent), Some(name)) = (store.parent(), store.file_name().and_then(|name| name.to_str())) else {
         return Vec::new();

@@ -1,4 +1,4 @@
-//! Rules about the node itself: store, disk, incarnations, queues, configuration.
+//! Diagnostic rules for the local node: store, disk, incarnations, queues and configuration.
 
 use vatra_api::IssueSeverity::{Critical, Note, Warning};
 use vatra_api::Reachability;
@@ -9,17 +9,17 @@ use vatra_projection::incarnations::{REVEALED, format_incarnation};
 
 use super::{Facts, FindingExt, Findings, IncarnationInfo, STARTUP_GRACE_MS, SharedKey, finding};
 
-/// Below so much free space a disk is nearly full.
+/// Free space below which the disk counts as nearly full.
 const FREE_BYTES_LOW: u64 = 1 << 30;
-/// Below so much a node will soon refuse writes.
+/// Free space below which the node will soon reject writes.
 const FREE_BYTES_CRITICAL: u64 = 64 << 20;
-/// Items waiting for the driver at which it does not keep up.
+/// Mailbox length at which the driver counts as overloaded.
 const QUEUE_LENGTH_HIGH: u64 = 10_000;
-/// An incarnation that began less than this before is worth a look, in milliseconds.
+/// Age below which an incarnation counts as recent, in milliseconds.
 const RECENT_INCARNATION_MS: u64 = 24 * 3_600_000;
-/// Time left to a certificate from which on somebody should renew it.
+/// Remaining validity at which the API certificate should be renewed, in milliseconds.
 const CERTIFICATE_RENEWAL_MS: u64 = 14 * 24 * 3_600_000;
-/// Incarnations begun within [`YOUNG_INCARNATION_MS`] from which something is wrong with more than one of them.
+/// Number of incarnations within [`RECENT_INCARNATION_MS`] that indicates a recurring problem.
 const RECENT_INCARNATIONS_MAX: usize = 4;
 
 pub(super) fn check(facts: &Facts, findings: &mut Findings) {
@@ -34,7 +34,8 @@ pub(super) fn check(facts: &Facts, findings: &mut Findings) {
     check_api_certificate(facts, findings);
 }
 
-/// What the charter in force says of this node. One that was cut off before a newer charter came cannot know better.
+/// Reports a node that the current charter does not admit. A node that was disconnected before receiving the newer
+/// charter cannot detect this.
 fn check_admission(facts: &Facts, findings: &mut Findings) {
     let Some(error) = &facts.not_admitted else { return };
     let code = if matches!(error.reason, AdmitError::Revoked(_)) { "key-revoked" } else { "not-admitted" };
@@ -165,15 +166,16 @@ fn check_incarnations(facts: &Facts, findings: &mut Findings) {
     }
 }
 
-/// Another process writes in this node's name: in this node's own log, which forks, or in an incarnation of its own.
+/// Detects another process that writes with this node's key, either in this node's log (causing a fork) or in its own
+/// incarnation.
 fn check_duplicate_writer(facts: &Facts, incarnation: &IncarnationInfo, findings: &mut Findings) {
     let Some(start) = facts.running_since else { return };
-    // Without a fork, peers only held more than a store that was put back.
+    // Without a fork, the new incarnation only means that peers had more entries than a restored store.
     let is_forked = facts.forks.iter().any(|fork| fork.node == facts.identity.0);
     let is_revealed = incarnation.reason.as_ref().is_some_and(|reason| reason.starts_with(REVEALED));
     let is_forked_now = is_revealed && is_forked && incarnation.opened.0 >= start.0 + STARTUP_GRACE_MS;
-    // What a restored store lacks of its own earlier incarnations comes back from peers, but was written before the start, by
-    // stamps that may run ahead of the clock by what is not even flagged.
+    // A restored store receives entries of its earlier incarnations from peers. Those were written before this start,
+    // although their timestamps may be ahead by up to the tolerated clock skew.
     let late = start.0 + STARTUP_GRACE_MS + CLOCK_SKEW_FLAG_MS;
     let foreign = facts.foreign_incarnations.iter().filter(|(_, written)| written.0 >= late).max_by_key(|(_, at)| *at);
     let (evidence, since) = match foreign {
@@ -198,7 +200,7 @@ fn check_duplicate_writer(facts: &Facts, incarnation: &IncarnationInfo, findings
     findings.add(finding(Critical, "twin", message, remedy).since(Some(since)));
 }
 
-/// Two processes take the links of one key from each other.
+/// Reports keys that two processes use at once, so that each displaces the other's links.
 fn check_shared_keys(facts: &Facts, findings: &mut Findings) {
     for SharedKey { node, addresses: [one, other], since } in &facts.shared_keys {
         let owner = node.as_deref().unwrap_or("this node");
@@ -219,7 +221,7 @@ fn check_shared_keys(facts: &Facts, findings: &mut Findings) {
     }
 }
 
-/// This node's clock by itself; how it differs from those of others is judged with them.
+/// Compares the HLC with this node's wall clock. Skew between nodes is checked in the `peers` module.
 fn check_clock(facts: &Facts, findings: &mut Findings) {
     let ahead_ms = facts.hlc_time.0.saturating_sub(facts.at.0);
     if ahead_ms > CLOCK_SKEW_FLAG_MS {
@@ -306,7 +308,8 @@ fn check_traffic(facts: &Facts, findings: &mut Findings) {
     }
 }
 
-/// Without a valid certificate no browser and no program elsewhere gets to the node.
+/// Reports an unusable or expiring API certificate. Without a valid certificate, browsers and remote clients cannot
+/// connect.
 fn check_api_certificate(facts: &Facts, findings: &mut Findings) {
     let Some(certificate) = &facts.api_certificate else { return };
     let file = certificate.file.display();
@@ -325,7 +328,7 @@ fn check_api_certificate(facts: &Facts, findings: &mut Findings) {
     }
     let Some((begins, expires)) = certificate.validity else { return };
     let remaining_ms = expires.0.saturating_sub(facts.at.0);
-    // Certificates that are renewed every day are none to worry about on their first.
+    // For short-lived certificates, warn only in the last quarter of the validity period.
     if remaining_ms > CERTIFICATE_RENEWAL_MS.min(expires.0.saturating_sub(begins.0) / 4) {
         return;
     }
@@ -374,7 +377,7 @@ fn check_configuration(facts: &Facts, findings: &mut Findings) {
     }
 }
 
-/// A configuration that was changed while the node runs.
+/// Reports configuration changes that the running node has not applied.
 fn check_unapplied_changes(facts: &Facts, findings: &mut Findings) {
     let dir = facts.paths.dir.display();
     let changes = match &facts.unapplied {
@@ -405,7 +408,7 @@ fn check_unapplied_changes(facts: &Facts, findings: &mut Findings) {
     }
 }
 
-/// Minutes in the unit that tells most.
+/// Formats a duration as minutes, hours or days, depending on its length.
 fn format_minutes(minutes: u64) -> String {
     match minutes {
         0..120 => format!("{minutes} minutes"),

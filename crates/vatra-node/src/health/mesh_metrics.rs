@@ -1,4 +1,4 @@
-//! The mesh's own counters, read when `/metrics` is.
+//! Prometheus collector for the transport's counters, which are read on each scrape of `/metrics`.
 
 use std::fmt;
 
@@ -9,7 +9,7 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
 use vatra_transport::{Lane, LaneCounters, Mesh};
 
-/// Shows the mesh's totals under names that begin with `vatra_mesh_`.
+/// Registers the transport's totals as metrics with the prefix `vatra_mesh_`.
 pub(crate) fn register(registry: &mut Registry, mesh: Mesh) {
     registry.register_collector(Box::new(MeshCollector(mesh)));
 }
@@ -22,7 +22,7 @@ impl fmt::Debug for MeshCollector {
     }
 }
 
-/// A counter of each lane.
+/// Name, help text and accessor of a per-lane counter.
 type PerLane = (&'static str, &'static str, fn(&LaneCounters) -> u64);
 
 const PER_LANE: [PerLane; 5] = [

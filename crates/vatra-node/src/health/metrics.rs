@@ -1,4 +1,4 @@
-//! The node's own counters, served at `/metrics`.
+//! The node's Prometheus metrics, served at `/metrics`.
 
 mod process;
 
@@ -11,19 +11,20 @@ use prometheus_client::registry::{Metric, Registry};
 use vatra_projection::metrics::ProjectorMetrics;
 use vatra_replica::Reject;
 
-/// Why something was refused.
+/// Label set for the reason of a rejection.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub(crate) struct Reason {
     reason: &'static str,
 }
 
-/// What became of an entry of a bundle.
+/// Label set for the outcome of importing a bundle entry.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub(crate) struct Outcome {
     outcome: &'static str,
 }
 
-/// All counters of the node; the API and the mesh have their own. What each counts is told where it is named.
+/// The node's metrics, excluding those of the API and the transport. See [`Metrics::register`] for their names and help
+/// texts.
 pub struct Metrics {
     pub(crate) projector: ProjectorMetrics,
     pub(crate) rejects: Family<Reason, Counter>,
@@ -51,7 +52,7 @@ pub struct Metrics {
     pub(crate) bundle_entries: Family<Outcome, Counter>,
 }
 
-/// A new counter with its name in a registry.
+/// Creates a metric and registers it under `name`.
 fn register_metric<M: Metric + Clone + Default>(registry: &mut Registry, name: &str, help: &str) -> M {
     let metric = M::default();
     registry.register(name, help, metric.clone());
@@ -59,7 +60,7 @@ fn register_metric<M: Metric + Clone + Default>(registry: &mut Registry, name: &
 }
 
 impl Metrics {
-    /// Makes the counters and names them in a registry.
+    /// Creates the metrics and adds them to `registry`.
     pub fn register(registry: &mut Registry) -> Metrics {
         let projector = ProjectorMetrics::default();
         projector.register(registry);
@@ -137,8 +138,8 @@ impl Metrics {
         metrics
     }
 
-    /// What is counted by a label of a fixed set is there from the start, with 0: a rise from nothing is no rise to
-    /// whoever reads the numbers.
+    /// Initialises every series with a known label value to 0. Prometheus cannot detect an increase in a series that
+    /// did not exist before.
     fn init_labels(&self) {
         for reason in REJECT_REASONS {
             self.rejects.get_or_create(&Reason { reason }).inc_by(0);
@@ -146,28 +147,28 @@ impl Metrics {
         self.count_bundle_entries(0, 0, 0);
     }
 
-    /// Counts entries of an imported bundle.
+    /// Counts the entries of an imported bundle by outcome.
     pub(crate) fn count_bundle_entries(&self, new: u64, duplicates: u64, rejected: u64) {
         for (outcome, count) in [("new", new), ("held", duplicates), ("refused", rejected)] {
             self.bundle_entries.get_or_create(&Outcome { outcome }).inc_by(count);
         }
     }
 
-    /// Counts a refusal by its kind.
+    /// Counts one rejection under its reason.
     pub(crate) fn count_rejection(&self, reject: &Reject) {
         let reason = reject_reason(reject);
         debug_assert!(REJECT_REASONS.contains(&reason), "{reason} is missing from REJECT_REASONS");
         self.rejects.get_or_create(&Reason { reason }).inc();
     }
 
-    /// Refusals so far, by reason.
+    /// Returns the number of rejections so far for each reason.
     pub(crate) fn rejection_counts(&self) -> Vec<(&'static str, u64)> {
         let count = |reason| self.rejects.get(&Reason { reason }).map_or(0, |count| count.get());
         REJECT_REASONS.map(|reason| (reason, count(reason))).to_vec()
     }
 }
 
-/// All that [`reason_of`] says.
+/// Every value that [`reject_reason`] can return.
 const REJECT_REASONS: [&str; 12] = [
     "version",
     "other_federation",
@@ -183,7 +184,7 @@ const REJECT_REASONS: [&str; 12] = [
     "unexpected",
 ];
 
-/// The kind of a refusal, as metrics and answers name it.
+/// Returns the label that identifies a rejection in metrics and API responses.
 pub(crate) fn reject_reason(reject: &Reject) -> &'static str {
     match reject {
         Reject::Version { .. } => "version",
@@ -205,7 +206,7 @@ pub(crate) fn reject_reason(reject: &Reject) -> &'static str {
 mod tests {
     use super::*;
 
-    /// Others are registered by the mesh and by the API.
+    /// Prefixes of documented metrics that this test does not cover, such as those of the transport and the API.
     const EXCLUDED_PREFIXES: [&str; 7] =
         ["vatra_mesh_", "vatra_api_", "vatra_behind_", "vatra_member_", "vatra_finding", "vatra_build", "process_"];
 
@@ -230,10 +231,10 @@ mod tests {
 
     #[test]
     fn documented_metrics_are_registered() {
-        let manual = include_str!("../../../../docs/operations.md");
+        let manual = include_str!("../../../../docs/reference/metrics.md");
         let mut registry = Registry::default();
         let metrics = Metrics::register(&mut registry);
-        // Which members there are is not known from the start.
+        // Series with a member label only exist once a value has been set.
         metrics.projector.set_quarantine_counts([("UA".parse().expect("member code is valid"), 1)].into());
         let mut text = String::new();
         prometheus_client::encoding::text::encode(&mut text, &registry).expect("writing to a string succeeds");

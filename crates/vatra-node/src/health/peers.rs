@@ -1,4 +1,5 @@
-//! Rules about others: members out of reach, lag, forks, clocks, certificates.
+//! Diagnostic rules for other nodes and members: reachability, replication lag, forks, clocks, charters and
+//! certificates.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +12,7 @@ use vatra_projection::incarnations::REVEALED;
 
 use super::{Facts, FindingExt, Findings, IncarnationInfo, RevokedEntries, finding};
 
-/// Lag from which a person should look, in seconds.
+/// Replication lag at which a warning is raised, in seconds.
 const LAG_WARNING_SECONDS: u64 = 60;
 
 pub(super) fn check(facts: &Facts, findings: &mut Findings) {
@@ -31,7 +32,7 @@ pub(super) fn check(facts: &Facts, findings: &mut Findings) {
     }
 }
 
-/// Members signed two epochs of one number, and both had enough signatures.
+/// Reports a split charter: two different epochs with the same number, both with enough signatures.
 fn check_charters(facts: &Facts, findings: &mut Findings) {
     if facts.other_charters.is_empty() {
         return;
@@ -53,7 +54,8 @@ fn check_charters(facts: &Facts, findings: &mut Findings) {
     findings.add(finding(Critical, "charter-split", message, remedy));
 }
 
-/// What came before the revocation has lost its effect, but people may have acted on it.
+/// Reports entries of a revoked key that arrived before the revocation did. They have been retracted, but people may
+/// already have acted on them.
 fn check_revoked_entries(facts: &Facts, findings: &mut Findings) {
     for revoked in &facts.revoked {
         let at_least = if revoked.is_truncated { "at least " } else { "" };
@@ -84,7 +86,7 @@ fn check_revoked_entries(facts: &Facts, findings: &mut Findings) {
     }
 }
 
-/// The records that entries of a revoked key touched, the first of them by name.
+/// Describes the records that entries of a revoked key affected, listing the first few by ID.
 fn describe_affected_records(revoked: &RevokedEntries) -> String {
     let count = revoked.records.len();
     let named: Vec<String> = revoked.records.iter().take(LISTED_RECORDS_MAX).map(ToString::to_string).collect();
@@ -99,14 +101,15 @@ fn describe_affected_records(revoked: &RevokedEntries) -> String {
     }
 }
 
-/// Records that are named in the sentence of a finding.
+/// Maximum number of record IDs in the message of a finding.
 const LISTED_RECORDS_MAX: usize = 16;
 
 fn check_members(facts: &Facts, findings: &mut Findings) {
     let in_grace_period = facts.is_in_grace_period();
     for member in &facts.members {
         match member.reachability {
-            // One that was heard and is not any more is told at once.
+            // The startup grace period applies only to members that have not been seen yet. Losing contact is reported
+            // immediately.
             Reachability::Unreachable if (in_grace_period && member.since.is_none()) || facts.cuts_off(member) => {}
             Reachability::Unreachable => report_unreachable_member(member, findings),
             Reachability::Own | Reachability::Linked | Reachability::Relayed => {
@@ -132,7 +135,7 @@ fn check_members(facts: &Facts, findings: &mut Findings) {
     }
 }
 
-/// How the reason of a link begins that the other end refused.
+/// Text in a link's failure reason that means that the remote node rejected this node.
 const REJECTED_BY_PEER: &str = "it rejected this node";
 
 fn report_unreachable_member(member: &MemberStatus, findings: &mut Findings) {
@@ -218,7 +221,7 @@ fn check_forks(facts: &Facts, findings: &mut Findings) {
         let is_old =
             successor.is_some_and(|incarnation| facts.at.0.saturating_sub(incarnation.opened.0) > FORK_FRESH_MS);
         let severity = if is_old { Note } else { severity };
-        // A log that was left for another reason may have been known to be forked only later; nothing tells when.
+        // If the log was abandoned for another reason, the fork may have been detected later, at an unknown time.
         let is_caused_by_fork = |incarnation: &&IncarnationInfo| {
             incarnation.reason.as_ref().is_some_and(|reason| reason.starts_with(REVEALED))
         };
@@ -227,8 +230,8 @@ fn check_forks(facts: &Facts, findings: &mut Findings) {
     }
 }
 
-/// The incarnation in which this node left a forked log of its own behind: the next one after the log's. Of a log of no incarnation
-/// that is remembered, the latest.
+/// Returns the incarnation that followed the one containing this node's forked log, or the latest incarnation if there
+/// is no such record.
 fn incarnation_after_fork<'f>(facts: &'f Facts, fork: &ForkStatus) -> Option<&'f IncarnationInfo> {
     let log = |incarnation: &IncarnationInfo| {
         LogId::derive(fork.member, &fork.node, incarnation.number, &AudienceId::FEDERATION)
@@ -241,7 +244,7 @@ fn incarnation_after_fork<'f>(facts: &'f Facts, fork: &ForkStatus) -> Option<&'f
     after.or_else(|| facts.incarnations.last())
 }
 
-/// A fork of this node's own that it has left behind for longer than this is history, in milliseconds.
+/// Age after which a resolved fork of this node's own log is downgraded to a note, in milliseconds.
 const FORK_FRESH_MS: u64 = 7 * 24 * 3_600_000;
 
 fn check_quarantine(facts: &Facts, findings: &mut Findings) {
@@ -267,7 +270,7 @@ fn check_quarantine(facts: &Facts, findings: &mut Findings) {
         let reasons: BTreeSet<&str> = changes.iter().map(|change| change.reason).collect();
         let reasons: Vec<&str> = reasons.into_iter().collect();
         let last = changes.iter().map(|change| change.at).max();
-        // Only the member that made them can do anything about them.
+        // Only the member that wrote the changes can fix the cause.
         let severity = if member == facts.identity.2 { Warning } else { Note };
         let message = format!(
             "{} recent changes from {member} are quarantined and have no effect on any node: {}",
@@ -279,8 +282,7 @@ fn check_quarantine(facts: &Facts, findings: &mut Findings) {
     }
 }
 
-/// A change without effect that was found longer ago than this is history, which the status still counts, in
-/// milliseconds.
+/// Age after which a quarantined change no longer causes a finding, in milliseconds. The node status still counts it.
 const QUARANTINE_FRESH_MS: u64 = 24 * 3_600_000;
 
 fn check_clock_skew(facts: &Facts, findings: &mut Findings) {
@@ -294,7 +296,7 @@ fn check_clock_skew(facts: &Facts, findings: &mut Findings) {
     let ahead = skews.iter().filter(|(_, ahead)| flagged(*ahead) && *ahead > 0).count();
     let behind = skews.iter().filter(|(_, ahead)| flagged(*ahead) && *ahead < 0).count();
     if skews.len() >= 2 && (ahead == skews.len() || behind == skews.len()) {
-        // All others agree with each other more than with us.
+        // Every peer is skewed in the same direction, so the local clock is probably the wrong one.
         let typical = skews.iter().map(|(_, ahead)| *ahead / 1000).min_by_key(|seconds| seconds.unsigned_abs());
         let direction = if ahead > 0 { "behind" } else { "ahead of" };
         let seconds = typical.unwrap_or(0).unsigned_abs();
@@ -318,7 +320,8 @@ fn check_clock_skew(facts: &Facts, findings: &mut Findings) {
     }
 }
 
-/// Certificates have a first day and a serial, but no last day: nothing parts the mesh by expiring.
+/// Reports certificates that are not yet valid or have been superseded. Node certificates never expire, so expiry
+/// cannot partition the mesh.
 fn check_certificates(facts: &Facts, findings: &mut Findings) {
     for certificate in &facts.certificates {
         let name = format!("{}/{}", certificate.member, certificate.node);

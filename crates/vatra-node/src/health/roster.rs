@@ -1,5 +1,6 @@
-//! Rules about the contacts on this member's own roster: dates that have passed. Notes, because a number that is out of
-//! date harms only whoever needs it, and the member alone can mend it.
+//! Diagnostic rules for expired and unverified contacts on this member's own roster.
+//!
+//! These findings are notes: outdated details do not affect the node, and only the member itself can correct them.
 
 use vatra_api::Finding;
 use vatra_api::IssueSeverity::Note;
@@ -7,21 +8,21 @@ use vatra_model::{RecordId, WallMs};
 
 use super::{Facts, Findings, finding};
 
-/// A contact that nobody has checked for this long is worth a call, in milliseconds: half a year.
+/// Time after which a contact should be verified again, in milliseconds (six months).
 const VERIFICATION_INTERVAL_MS: u64 = 182 * 24 * 3_600_000;
-/// Contacts that are named in the sentence of a finding; `records` has all.
+/// Maximum number of contact names in the message of a finding. The `records` field lists all contacts.
 const LISTED_CONTACTS_MAX: usize = 8;
 
-/// A contact of this node's member, as far as dates go.
+/// The dates of one contact on this member's roster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct RosterContact {
     pub record: RecordId,
     pub name: String,
-    /// When it ends or ended.
+    /// Expiry time of the contact.
     pub valid_until: Option<WallMs>,
-    /// When the first of its keys ends or ended.
+    /// Earliest expiry time of the contact's keys.
     pub key_expires: Option<WallMs>,
-    /// When somebody last checked it, or else made it.
+    /// Time of the last verification, or of creation if the contact was never verified.
     pub verified_at: WallMs,
 }
 

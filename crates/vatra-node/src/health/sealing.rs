@@ -1,4 +1,4 @@
-//! What is wrong with a node's sealing keys, and with the number of its logs.
+//! Diagnostic rules for a node's sealing keys and for the number of logs that its key has written.
 
 use vatra_api::IssueSeverity;
 use vatra_model::MemberCode;
@@ -7,15 +7,15 @@ use vatra_model::charter::{Charter, REVOCATION_LOGS_MAX};
 use super::{FindingExt, Findings, finding};
 use crate::core::SealingConfig;
 
-/// Logs of one node key from which it is time for a new one.
+/// Number of logs at which a node key should be rotated.
 const LOGS_WARNING_THRESHOLD: usize = 48;
 
-/// How a running node stands to sealing.
+/// Sealing state of a running node.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SealingFacts {
-    /// It has sealing keys, but not this one, which the charter names now.
+    /// The member's current sealing key, if the node has other sealing keys but not this one.
     missing_key: Option<[u8; 32]>,
-    /// It has none.
+    /// Whether the node has no sealing keys at all.
     is_relay: bool,
     hold: Vec<MemberCode>,
     own_logs: usize,

@@ -1,4 +1,4 @@
-//! Sinks and subscriptions that do not get their alerts.
+//! Diagnostic rules for paused subscriptions and failing sinks.
 
 use vatra_api::{IssueSeverity, NamedSubscription};
 

@@ -1,4 +1,4 @@
-//! The facts of a node that does not run, from its directory: configuration, key, certificate, charter, fence, store.
+//! Offline diagnosis from the node directory: configuration, key, certificate, charter, fence and store.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -15,23 +15,24 @@ use crate::config::NodeConfig;
 use crate::maintenance::{self, StoppedStore};
 use crate::wall;
 
-/// The finding of a node that runs although its directory alone was to be looked at.
+/// Finding code for a node that is running although an offline diagnosis was requested.
 pub const RUNNING: &str = "node-running";
-/// The finding of a node that has its store open and does not answer.
+/// Finding code for a node that has its store open but does not respond.
 pub const SILENT: &str = "node-silent";
 
-/// The finding of a node that does not run.
+/// Finding code for a node that is not running.
 const STOPPED: &str = "node-stopped";
 
-/// A node that was told to stop ends its API first, and lets go of its store within this time.
+/// Time within which a stopping node releases its store after closing its API.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(6);
-/// Time between looks at the lock of its store.
+/// Interval between attempts to acquire the store lock.
 const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Judges a node by its directory. `silence` is why its API was of no use; `None` if it was not asked.
+/// Diagnoses a node from its directory. `api_error` is the reason why the API request failed, or `None` if the API was
+/// not tried.
 ///
 /// # Errors
-/// The configuration, a key, the certificate or the charter is not acceptable: the message says which and why.
+/// Fails if the configuration, a key, the certificate or the charter is invalid.
 pub fn diagnose_offline(dir: &Path, api_error: Option<&str>) -> anyhow::Result<Diagnosis> {
     let config = NodeConfig::load(dir)?;
     let store_exists = probe_store(&config.store.path, api_error.map_or(Duration::ZERO, |_| SHUTDOWN_TIMEOUT));
@@ -64,11 +65,11 @@ pub fn diagnose_offline(dir: &Path, api_error: Option<&str>) -> anyhow::Result<D
     Ok(Diagnosis::new((node, name, member), at, state, findings))
 }
 
-/// Whether there is a store that no process has open. One that is open is given time to be closed.
+/// Returns whether the store exists, waiting up to `timeout` for another process to release its lock.
 fn probe_store(store: &Path, timeout: Duration) -> Result<bool, OpenError> {
     let deadline = Instant::now() + timeout;
     loop {
-        // The lock is let go of at once: opening the store takes it again.
+        // Release the lock immediately, because opening the store acquires it again.
         match StoreLock::acquire(store) {
             Err(OpenError::Locked { .. }) if Instant::now() < deadline => std::thread::sleep(LOCK_POLL_INTERVAL),
             result => return result.map(|lock| lock.is_some()),
@@ -76,7 +77,7 @@ fn probe_store(store: &Path, timeout: Duration) -> Result<bool, OpenError> {
     }
 }
 
-/// A node that does not run; whoever asked for its directory alone knows that already.
+/// Returns the finding for a stopped node. It is only a note if the user asked for an offline diagnosis.
 fn stopped_finding(dir: &Path, is_expected: bool) -> Finding {
     let remedy = format!(
         "start its service, or run `vatra node run --dir {}`; if the node was stopped deliberately, use `vatra \

@@ -60,7 +60,7 @@ fn member(member: &str, node: NodeStatus) -> MemberStatus {
     }
 }
 
-/// A node that is as it should be, with two linked members.
+/// Returns the facts of a healthy node that is linked to two other members.
 fn healthy() -> Facts {
     let certificates = vec![certificate("UA", "ua-1", ME), certificate("LT", "lt-1", PEER)];
     Facts {
@@ -179,7 +179,7 @@ fn incarnation(age: u64, reason: &str) -> IncarnationInfo {
     IncarnationInfo { number: Incarnation(age), opened: ago(age), reason: Some(reason.to_owned()) }
 }
 
-/// Gravity and kind of what is found when something is not as it should be.
+/// Applies `change` to a healthy node and asserts the severities and codes of the findings.
 fn check(change: impl FnOnce(&mut Facts), expected: &[(IssueSeverity, &str)]) {
     let mut facts = healthy();
     change(&mut facts);
@@ -247,10 +247,10 @@ fn incarnations_and_duplicate_writers_are_reported() {
         |facts| facts.incarnations = vec![incarnation(5_000, vatra_projection::incarnations::REVEALED)],
         &[(Note, "incarnation")],
     );
-    // A damaged log that is forked as well is no second process.
+    // A log that is both corrupt and forked does not indicate a second process.
     let corrupt = |facts: &mut Facts| {
         with_fork(facts, 5_000);
-        facts.incarnations = vec![incarnation(5_000, "a part of this node's log is damaged")];
+        facts.incarnations = vec![incarnation(5_000, "part of this node's log is corrupt")];
     };
     check(corrupt, &[(Warning, "fork"), (Note, "incarnation")]);
     check(
@@ -264,7 +264,8 @@ fn incarnations_and_duplicate_writers_are_reported() {
 
 #[test]
 fn duplicate_writer_in_foreign_incarnation_is_critical() {
-    // The node started an hour ago. What it lacks of its own was written before, by any clock that is not flagged.
+    // The node started an hour ago. Entries from before then, allowing for tolerated clock skew, are from its own
+    // earlier incarnations.
     let elsewhere = |age: u64| move |facts: &mut Facts| facts.foreign_incarnations = vec![(Incarnation(9), ago(age))];
     check(elsewhere(3_700_000), &[]);
     check(elsewhere(3_590_000), &[]);
@@ -307,7 +308,7 @@ fn unreachable_members_are_reported_with_start_time() {
         },
         &[],
     );
-    // One that was heard and is lost is no matter of the start.
+    // The startup grace period does not apply to a member that was seen and then lost.
     check(
         |facts| {
             gone(facts);
@@ -462,7 +463,7 @@ fn quarantined_changes_are_reported_per_member() {
     };
     let day = 86_400_000;
     check(|facts| facts.quarantine = vec![change("LT", false, day), change("UA", false, day)], &[]);
-    // Nobody but the member itself can do anything about them.
+    // Only the node's own member gets a warning, because only the author can fix the cause.
     check(
         |facts| facts.quarantine = vec![change("LT", false, 5), change("UA", false, 5), change("PL", false, day)],
         &[(Warning, "quarantined"), (Note, "quarantined")],

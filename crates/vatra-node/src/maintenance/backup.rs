@@ -1,8 +1,7 @@
-//! Copies of a node's store: put aside as a backup, put back, taken along to a new node, or made anew
-//! from its entries.
+//! Backup, restore, cloning and rebuild of a node's store.
 //!
-//! Whatever is copied is made durable and checked before anything is replaced, and what is replaced is kept. A store
-//! that was put back or cloned carries the order to open a new incarnation, so that nothing is numbered twice.
+//! A copy is synced and verified before it replaces a store, and the replaced store is kept. A restored or cloned store
+//! contains a request to open a new incarnation, so that no sequence number is used twice.
 
 mod files;
 mod repair;
@@ -29,43 +28,44 @@ pub(crate) use self::repair::{check_space, earlier_repair};
 use crate::config::{CONFIG_FILE, ConfigFile, NodeConfig, read_file};
 use crate::core::boot::{self, restore_logs};
 
-/// What a backup says of itself.
+/// File name of a backup's manifest.
 pub(super) const MANIFEST_FILE: &str = "backup.json";
-/// The store's directory in a backup.
+/// Name of the store directory inside a backup.
 const BACKUP_STORE: &str = "store";
-/// What follows the name of a store in that of its snapshot.
+/// Suffix of the snapshot directory, which is named after the store.
 const SNAPSHOT: &str = "snapshot";
-/// Largest manifest.
+/// Maximum size of a manifest in bytes.
 const MANIFEST_BYTES_MAX: usize = 1024 * 1024;
-/// The manifest's version.
+/// Format version of the manifest.
 const MANIFEST_VERSION: u32 = 1;
 
-/// What a backup says of itself.
+/// Manifest of a backup: the node that it belongs to and the checksums of its files.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
     version: u32,
-    /// Key of the node whose store it is, hexadecimal.
+    /// Key of the node that owns the store, in hexadecimal.
     pub node: String,
     pub name: String,
     pub member: MemberCode,
-    /// Hash of the federation's founding epoch.
+    /// Hash of the federation's founding epoch, in hexadecimal.
     federation: String,
-    /// When it was made, in milliseconds since 1970.
+    /// Creation time in milliseconds since the Unix epoch.
     made_at_ms: u64,
-    /// Its files with their SHA-256, by path below the store.
+    /// Checksums of the store's files, with paths relative to the store.
     files: Vec<FileChecksum>,
 }
 
-/// A store that was put back.
+/// Result of restoring a backup.
 #[derive(Debug)]
 pub struct Restoration {
-    /// Where the store is that was in place before, if there was one.
+    /// New location of the previous store, if there was one.
     pub kept: Option<PathBuf>,
-    /// Entries in the store now.
+    /// Number of entries in the restored store.
     pub entries: u64,
 }
 
-/// Writes one moment of a running node's store beside it, in place of an earlier one, for [`back_up_snapshot`].
+/// Writes a consistent snapshot of a running node's store next to it, for [`back_up_snapshot`]. Replaces any earlier
+/// snapshot.
 pub(crate) fn write_snapshot(config: &NodeConfig, reader: &Reader) -> anyhow::Result<()> {
     static IN_PROGRESS: Mutex<()> = Mutex::new(());
     let _guard = IN_PROGRESS.try_lock().map_err(|_| anyhow!("another snapshot is being written"))?;
@@ -73,13 +73,13 @@ pub(crate) fn write_snapshot(config: &NodeConfig, reader: &Reader) -> anyhow::Re
         (sibling_path(&config.store.path, "snapshotting"), sibling_path(&config.store.path, SNAPSHOT));
     let _snapshot_lock = StoreLock::acquire(&target).context("the previous snapshot is still being copied")?;
     remove_dir(&staged).and_then(|()| remove_dir(&target))?;
-    // The backup may go to the same disk.
+    // Require twice the store's size, because the backup may be written to the same disk.
     repair::check_staging_space(&config.store.path, 2 * reader.disk_bytes())?;
     let filled = boot::open_at(config, &staged).and_then(|new| Ok(new.fill_from(&reader.snapshot()?)?));
     filled.and_then(|()| Ok(fs::rename(&staged, &target)?)).and(remove_dir(&staged))
 }
 
-/// Removes what a backup has left that was interrupted.
+/// Removes the snapshots left by an interrupted backup.
 pub(crate) fn remove_snapshots(config: &NodeConfig) {
     for path in ["snapshotting", SNAPSHOT].map(|name| sibling_path(&config.store.path, name)) {
         if let Ok(_lock) = StoreLock::acquire(&path)
@@ -90,10 +90,11 @@ pub(crate) fn remove_snapshots(config: &NodeConfig) {
     }
 }
 
-/// Makes a backup of the snapshot that a running node has just written, and removes that.
+/// Backs up the snapshot that a running node has just written, then removes the snapshot.
 ///
 /// # Errors
-/// As [`back_up`].
+///
+/// Fails in the same cases as [`back_up`].
 pub fn back_up_snapshot(config: &NodeConfig, to: &Path, now: WallMs) -> anyhow::Result<Manifest> {
     let snapshot = sibling_path(&config.store.path, SNAPSHOT);
     let _lock = lock(&snapshot)?;
@@ -101,11 +102,12 @@ pub fn back_up_snapshot(config: &NodeConfig, to: &Path, now: WallMs) -> anyhow::
     remove_dir(&snapshot).and(manifest)
 }
 
-/// Copies a stopped node's store into a new directory, with a manifest.
+/// Copies a stopped node's store to the new directory `to` and writes a manifest.
 ///
 /// # Errors
-/// The node runs, has no store, the copy cannot be opened or is not of this node, or a file cannot be read or written.
-/// Nothing is left at the destination, or no manifest.
+///
+/// Fails if the node is running or has no store, if the copy cannot be opened or belongs to another node, or on an I/O
+/// error. A failed backup leaves no manifest.
 pub fn back_up(config: &NodeConfig, to: &Path, now: WallMs) -> anyhow::Result<Manifest> {
     let _lock = lock(&config.store.path)?;
     back_up_from(config, &config.store.path, to, now)
@@ -121,7 +123,7 @@ fn back_up_from(config: &NodeConfig, store: &Path, to: &Path, now: WallMs) -> an
     let files = match copied {
         Ok(files) => files,
         Err(error) => {
-            // What cannot be put back must not be taken for a backup.
+            // Delete the copy, so that it is not mistaken for a usable backup.
             let _ = fs::remove_dir_all(to);
             return Err(error);
         }
@@ -135,6 +137,7 @@ fn back_up_from(config: &NodeConfig, store: &Path, to: &Path, now: WallMs) -> an
         made_at_ms: now.0,
         files,
     };
+    // Write the manifest last: its presence marks the backup as complete.
     let path = to.join(MANIFEST_FILE);
     fs::write(&path, serde_json::to_vec_pretty(&manifest)?).with_context(|| display_path(&path))?;
     inherit_owner(to).with_context(|| display_path(to))?;
@@ -143,7 +146,7 @@ fn back_up_from(config: &NodeConfig, store: &Path, to: &Path, now: WallMs) -> an
     Ok(manifest)
 }
 
-/// Opens a copied store as a restoration will, and leaves it as a store that nobody has open; gives its sums.
+/// Verifies that a copied store can be opened as it would be on restore, closes it, and returns its checksums.
 fn verify_copy(config: &NodeConfig, copy: &Path) -> anyhow::Result<Vec<FileChecksum>> {
     let opened = boot::open_at(config, copy).and_then(|store| {
         let reader = store.reader();
@@ -161,7 +164,7 @@ fn verify_copy(config: &NodeConfig, copy: &Path) -> anyhow::Result<Vec<FileCheck
     finalize_store(copy)
 }
 
-/// Why a copy cannot be opened, without the place of the copy: people know where they copied from.
+/// Removes the path of the temporary copy from an error, because that path would only confuse the operator.
 fn without_copy_path(error: &anyhow::Error, copy: &Path) -> anyhow::Error {
     match error.downcast_ref::<OpenError>() {
         Some(OpenError::Engine { source, .. }) => anyhow!("{source}"),
@@ -169,11 +172,12 @@ fn without_copy_path(error: &anyhow::Error, copy: &Path) -> anyhow::Error {
     }
 }
 
-/// Puts a backup's store in place of a stopped node's. The store that was there is kept beside it.
+/// Replaces a stopped node's store with a backup. The previous store is kept next to it.
 ///
 /// # Errors
-/// The node runs; the backup is damaged, of another node or of another federation; or a file cannot be read or
-/// written. The node's store is then as it was.
+///
+/// Fails if the node is running, if the backup is corrupt or belongs to another node or federation, or on an I/O error.
+/// The node's store is then unchanged.
 pub fn restore(config: &NodeConfig, from: &Path, now: WallMs) -> anyhow::Result<Restoration> {
     let store_path = &config.store.path;
     let lock = StoreLock::acquire(store_path).context("stop the node first")?;
@@ -192,7 +196,7 @@ pub fn restore(config: &NodeConfig, from: &Path, now: WallMs) -> anyhow::Result<
     let entries = match prepared {
         Ok(entries) => entries,
         Err(error) => {
-            // What was staged is of no use; the store in place was not touched.
+            // Discard the staged copy. The node's store has not been touched.
             let _ = fs::remove_dir_all(&staged);
             let remedy = if error.downcast_ref::<OpenError>().is_some() { UNREADABLE_REMEDY } else { "" };
             let message = format!("failed to restore the backup {} (the node's store is unchanged)", from.display());
@@ -205,11 +209,13 @@ pub fn restore(config: &NodeConfig, from: &Path, now: WallMs) -> anyhow::Result<
     Ok(Restoration { kept, entries })
 }
 
-/// Copies a stopped node's store to where a new node of the same member will look for it. Gives the newest charter
-/// that the source has.
+/// Copies a stopped node's store to `store`, for a new node of the same member.
+///
+/// Returns the source's latest charter and the number of entries.
 ///
 /// # Errors
-/// The source runs or has no store, or a file cannot be read or written. Nothing is left at the destination.
+///
+/// Fails if the source node is running or has no store, or on an I/O error. No store is left at the destination.
 pub fn clone_store(source: &NodeConfig, store: &Path) -> anyhow::Result<(Charter, u64)> {
     let _lock = lock(&source.store.path)?;
     ensure!(
@@ -239,11 +245,12 @@ pub fn clone_store(source: &NodeConfig, store: &Path) -> anyhow::Result<(Charter
     Ok((charter, entries))
 }
 
-/// What to do about a backup that cannot be opened.
+/// Remedy appended to the error for a backup that cannot be opened.
 const UNREADABLE_REMEDY: &str = "; use another backup, or move the node's store and fence aside and start with an empty store, which peers will \
      refill";
 
-/// Opens a copied store, has it checked and gives it its order. Says how many entries it holds.
+/// Opens a copied store, runs `check` on it and records the request for a new incarnation. Returns the number of
+/// entries.
 fn prepare(
     config: &NodeConfig,
     store: &Path,
@@ -259,7 +266,7 @@ fn prepare(
     Ok(reader.counts()?.entries)
 }
 
-/// Refuses the store of another federation or node.
+/// Fails if the store belongs to another federation or node.
 fn check_store_owner(config: &NodeConfig, reader: &Reader) -> anyhow::Result<()> {
     if let Some(bytes) = reader.meta(MetaKey::CHARTER)? {
         let charter = Charter::decode(&bytes).context("invalid charter in the backup")?;
@@ -283,7 +290,7 @@ fn check_store_owner(config: &NodeConfig, reader: &Reader) -> anyhow::Result<()>
     Ok(())
 }
 
-/// Refuses a backup that says that it is of another node.
+/// Fails if the backup's manifest or `node.toml` names another node's key.
 fn check_declared_owner(config: &NodeConfig, from: &Path) -> anyhow::Result<()> {
     let me = config.certificate.certificate().key;
     let owner = match read_manifest(from)? {
@@ -345,7 +352,7 @@ fn read_manifest(from: &Path) -> anyhow::Result<Option<Manifest>> {
     Ok(Some(manifest))
 }
 
-/// The store in a backup, in a copy of a node's directory, or the directory itself.
+/// Locates the store in `from`, which may be a backup, a copy of a node directory, or a store directory.
 fn find_store(from: &Path) -> anyhow::Result<PathBuf> {
     for store in [from.to_owned(), from.join(BACKUP_STORE)] {
         if store.join("FORMAT").try_exists().with_context(|| display_path(&store))? {

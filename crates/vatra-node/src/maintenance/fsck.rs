@@ -1,4 +1,6 @@
-//! Checking a stopped node's store: what the store knows, and every hash, signature and view above it.
+//! Offline integrity check of a node's store.
+//!
+//! Extends the store's own row checks with verification of hash chains, signatures, views and the digest.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,28 +25,28 @@ use vatra_store::{EntryRow, MetaKey, ReadError, Reader, StreamRow};
 use crate::config::NodeConfig;
 use crate::core::boot;
 
-/// What a check of the whole store found.
+/// Result of checking a store.
 pub struct FsckOutcome {
-    /// Findings about rows.
+    /// Findings about individual rows.
     pub report: FsckReport,
-    /// Findings about the whole: broken chains, a digest that is not that of the views.
+    /// Findings that span rows, such as a broken hash chain or a digest that does not match the views.
     pub global_findings: Vec<String>,
-    /// Entries whose signature was verified.
+    /// Number of entries whose signature was verified.
     pub entries: u64,
 }
 
-/// Checks a store that no node has open. `progress` gets rows done and in all.
+/// Checks the store of a stopped node. `progress` receives the number of rows done and the total.
 pub fn fsck(config: &NodeConfig, progress: impl FnMut(u64, u64)) -> anyhow::Result<FsckOutcome> {
     let store = boot::open(config)?;
     let reader = store.reader();
     let charter = match reader.meta(MetaKey::CHARTER) {
         Ok(Some(bytes)) => Charter::decode(&bytes).context("invalid charter in the store")?,
-        // A damaged row is found below.
+        // `verify` reports the corrupt row below.
         Ok(None) | Err(ReadError::Corrupt(_)) => config.charter.clone(),
         Err(error) => return Err(error.into()),
     };
     let snapshot = reader.snapshot()?;
-    // A row of a log that cannot be read is found below.
+    // `verify` reports unreadable log rows below.
     let origins = Arc::new(Origins::load(&snapshot).unwrap_or_default());
     origins.reopen(&snapshot, &config.sealing.keys)?;
     origins.apply_charter(&charter);
@@ -72,7 +74,7 @@ pub fn fsck(config: &NodeConfig, progress: impl FnMut(u64, u64)) -> anyhow::Resu
     Ok(FsckOutcome { report, global_findings, entries: inspector.entries })
 }
 
-/// Whether the store of a node that does not run opens, and more than entries is damaged in it.
+/// Returns whether a stopped node's store can be opened and has corruption in data other than entries.
 pub(crate) fn has_non_entry_corruption(config: &NodeConfig) -> bool {
     let report = boot::open(config).ok().and_then(|store| verify(&store.reader(), &mut ()).ok());
     report.is_some_and(|report| !report.findings.iter().all(Finding::concerns_entry))
@@ -82,9 +84,9 @@ struct LogState {
     dropped: Arc<DroppedChanges>,
     public: Public,
     head: Head,
-    /// The hash of `head` is that of its height: the log is not cut short by a fork.
+    /// Whether `head.head` is the hash at `head.height`, which is not the case if a fork has truncated the log.
     has_head_hash: bool,
-    /// Contiguous entries seen so far.
+    /// Head of the contiguous entries verified so far.
     seen: Head,
 }
 
@@ -105,7 +107,7 @@ struct NodeInspector<P> {
 impl<P: FnMut(u64, u64)> NodeInspector<P> {
     fn verify_entry(&mut self, log: LogId, bytes: &[u8]) -> Result<CheckedEntry, String> {
         let entry = unpack_entry(&mut self.packer, bytes).map_err(|error| format!("{error:#}"))?;
-        // Strays are stored under names of their own.
+        // Strays are stored under IDs of their own, so take the log from the entry's header.
         let owner_log = if self.logs.contains_key(&log) { log } else { entry.header.log };
         let state = self.logs.get(&owner_log).ok_or("log row is missing or unreadable")?;
         let entry = entry.check(&state.public).map_err(|error| error.to_string())?;
@@ -133,12 +135,12 @@ impl<P: FnMut(u64, u64)> NodeInspector<P> {
 }
 
 impl FsckOutcome {
-    /// Whether nothing is wrong.
+    /// Returns whether the check found no problems.
     pub fn is_clean(&self) -> bool {
         self.report.is_clean() && self.global_findings.is_empty()
     }
 
-    /// Whether nothing is wrong but that entries cannot be read, or are gone: a running node fetches those again.
+    /// Returns whether the only problems are corrupt or missing entries, which a running node restores from its peers.
     pub fn is_repairable(&self) -> bool {
         let report = &self.report;
         !report.is_clean()
@@ -155,7 +157,7 @@ impl<P: FnMut(u64, u64)> Inspector for NodeInspector<P> {
     fn log(&mut self, log: LogId, bytes: &[u8]) -> Result<(), String> {
         let row: LogRow = codec::decode(bytes, "log row").map_err(|error| error.to_string())?;
         let signed = SignedCertificate::decode(&row.descriptor.certificate).map_err(|error| error.to_string())?;
-        // Logs of members that have left, and of revoked nodes, are kept.
+        // Accept logs of former members and revoked nodes, because their entries are retained.
         self.charter.admit_log(&signed).map_err(|error| format!("origin of the log was never admitted: {error}"))?;
         let certificate = signed.certificate();
         if certificate.described_log(&row.descriptor) != log {
@@ -165,7 +167,7 @@ impl<P: FnMut(u64, u64)> Inspector for NodeInspector<P> {
         let mut head = row.head;
         if let Some(fork) = self.forks.get(&log) {
             fork.proof.check(log, &public).map_err(|error| error.to_string())?;
-            // The row may be of the time before the fork was known.
+            // The row may predate the detection of the fork.
             head.height = head.height.min(fork.seq);
         }
         let has_head_hash = head == row.head;
@@ -218,7 +220,7 @@ impl<P: FnMut(u64, u64)> Inspector for NodeInspector<P> {
         let Some(bytes) = slot.bytes().filter(|_| !row.is_notice()) else { return Ok(()) };
         let opened = match self.origins.key_of(&row.log) {
             Some(key) => Some(key.open(&mut self.packer, bytes).map_err(|error| error.to_string())?),
-            // Without the key, its hash and signature are all there is to check.
+            // Without the key, only the entry's hash and signature can be verified.
             None if is_masked(row) => return Ok(()),
             None => None,
         };
@@ -248,7 +250,7 @@ impl<P: FnMut(u64, u64)> Inspector for NodeInspector<P> {
     }
 }
 
-/// Adds up the digest anew.
+/// Recomputes the digest from all views. Returns a finding if it differs from the stored digest.
 fn check_digest(reader: &Reader, origins: Arc<Origins>) -> anyhow::Result<Option<String>> {
     let Some(bytes) = reader.meta(STATE)? else { return Ok(None) };
     let state: StateRow = codec::decode(&bytes, "store state")?;

@@ -1,4 +1,4 @@
-//! A new key for a stopped node: how much it wrote with the present one, and the order to write in a new incarnation.
+//! Store side of node key rotation: finds the last entries signed with the old key and requests a new incarnation.
 
 use anyhow::{Context, ensure};
 use vatra_model::certificate::SignedCertificate;
@@ -12,10 +12,12 @@ use vatra_projection::rows;
 use crate::config::NodeConfig;
 use crate::core::boot::{self, restore_logs};
 
-/// The incarnation in which a peer confirmed that this store has all that the node ever wrote. From then on it has.
+/// Metadata key for the incarnation in which a peer confirmed that this store has every entry that the node ever wrote.
+///
+/// The confirmation remains true for the rest of that incarnation.
 const OWN_LOGS_COMPLETE: MetaKey = MetaKey::new("own logs whole");
 
-/// Notes that the store has all that its node wrote.
+/// Records in `commit` that the store has every entry that this node wrote.
 pub fn mark_own_logs_complete(commit: &mut Commit, incarnation: Incarnation) {
     commit.meta.push((OWN_LOGS_COMPLETE, codec::encode(&incarnation)));
 }
@@ -26,16 +28,18 @@ pub(crate) fn are_own_logs_complete(reader: &Reader) -> anyhow::Result<bool> {
     Ok(rows::current_incarnation(reader)?.is_some_and(|incarnation| confirmed == Some(incarnation.number)))
 }
 
-/// Has a stopped node's next start write in a new incarnation, and gives the last entry of each log of its present key.
+/// Prepares a stopped node for key rotation: requests a new incarnation and returns the last entry of each log of the
+/// current key.
 ///
 /// # Errors
-/// The node runs, or, unless that is forced, its store may lack entries that it wrote and others hold: a revocation of the
-/// key would end its logs before them.
+///
+/// Fails if the node is running. Unless `is_forced` is set, also fails if peers may have entries of this node that its
+/// store is missing, because revoking the key would retract them.
 pub fn retire_key(config: &NodeConfig, is_forced: bool) -> anyhow::Result<Vec<(LogId, Seq, EntryHash)>> {
     let remedy = "peers may have alerts from this node that are missing from its store, and rotating the key would retract \
          them on all nodes. Start the node, wait until it links with a peer, then stop it and run this command \
          again; or use --force if it has published no other alerts";
-    // Opening the store takes the lock again.
+    // This lock is released immediately, because opening the store acquires it again.
     if StoreLock::acquire(&config.store.path).context("stop the node first")?.is_none() {
         ensure!(is_forced, "this node has no store: {remedy}");
         return Ok(Vec::new());
@@ -52,7 +56,9 @@ pub fn retire_key(config: &NodeConfig, is_forced: bool) -> anyhow::Result<Vec<(L
     Ok(logs.iter().filter_map(|log| last_entry(config, log)).collect())
 }
 
-/// The last entry of a log of this node's key, beyond gaps and forks too: what lies before it stays valid.
+/// Returns the highest entry of `log` if it belongs to this node's key.
+///
+/// Entries beyond gaps and forks are included, so that all earlier entries remain valid.
 fn last_entry(config: &NodeConfig, log: &RestoredLog) -> Option<(LogId, Seq, EntryHash)> {
     let descriptor = &log.row.descriptor;
     let signed = SignedCertificate::decode(&descriptor.certificate).ok()?;

@@ -1,5 +1,6 @@
-//! Entries of revoked keys past the ends of their logs, which came before the revocation: they are kept as evidence
-//! (ADR 0031), and people must be told which they are.
+//! Scan for entries of revoked keys that lie past the valid end of their logs.
+//!
+//! Such entries arrived before the revocation. They are kept as evidence (ADR 0031) and must be reported to operators.
 
 use std::collections::BTreeSet;
 
@@ -16,17 +17,19 @@ use vatra_store::{PageLimits, ReadError, Reader};
 
 use crate::health::RevokedEntries;
 
-/// Entries in the places of one log that are read; that there are more is told.
+/// Maximum number of entries scanned per log, excluding strays. A longer result is marked as truncated.
 const ENTRIES_MAX: usize = if cfg!(test) { 32 } else { 65_536 };
-/// Records that are listed for one log; that there are more is told.
+/// Maximum number of records listed per log. A longer result is marked as truncated.
 const RECORDS_MAX: usize = if cfg!(test) { 32 } else { 16_384 };
-/// Entries that are read at a time, and bytes of them.
+/// Row and byte limits of each read.
 const PAGE: PageLimits = PageLimits { rows_max: if cfg!(test) { 8 } else { 512 }, bytes_max: 16 << 20 };
 
-/// What lies past the last valid entry of each of these logs whose key is revoked.
+/// Returns a summary of the entries past the valid end of each revoked log in `logs`. Logs without such entries are
+/// omitted.
 ///
 /// # Errors
-/// The store cannot be read.
+///
+/// Fails if the store cannot be read.
 pub fn scan(
     reader: &Reader,
     charter: &Charter,
@@ -63,7 +66,7 @@ fn past_end(reader: &Reader, log: LogId, end: LogEnd, origin: &NodeCertificate) 
             }
         }
     }
-    // A forked log has entries beside its places as well.
+    // A forked log also has strays, which are stored separately.
     let strays = reader.strays(log, PageLimits { rows_max: STRAYS_MAX, bytes_max: PAGE.bytes_max })?;
     evidence.is_truncated |= strays.has_more;
     evidence.unreadable += strays.corrupt.len() as u64;
@@ -85,7 +88,7 @@ fn past_end(reader: &Reader, log: LogId, end: LogEnd, origin: &NodeCertificate) 
     })
 }
 
-/// What was found of one log.
+/// Accumulated scan results for one log.
 struct Evidence {
     owner: MemberCode,
     packer: Packer,

@@ -1,4 +1,4 @@
-//! What a stopped node's store tells of itself. Nothing in it is changed but what opening it repairs.
+//! Inspection of a stopped node's store. The store is not modified, apart from the recovery that opening it performs.
 
 use std::collections::BTreeSet;
 
@@ -15,35 +15,36 @@ use crate::core::boot::{self, StoredLogs, fence_path, new_incarnation_reason, ne
 use crate::health::RevokedEntries;
 use crate::maintenance::revoked;
 
-/// A store that no node has open.
+/// Summary of a store that no node has open.
 #[derive(Debug, Default)]
 pub struct StoppedStore {
-    /// The incarnations of the store, the latest last.
+    /// Incarnations of the store, oldest first.
     pub incarnations: Vec<IncarnationInfo>,
-    /// Why the next start opens a new one, if it does.
+    /// Reason why the next start will open a new incarnation, if it will.
     pub next_incarnation: Option<String>,
-    /// Why it takes no writes, if it does not.
+    /// Reason why the store is read-only, if it is.
     pub read_only_reason: Option<ReadOnlyReason>,
-    /// Damaged rows among those that a start reads.
+    /// Number of corrupt rows among those that are read at startup.
     pub corrupt_rows: u64,
-    /// Forked logs.
+    /// Status of each forked log.
     pub forks: Vec<ForkStatus>,
-    /// Entries of revoked keys that keep their effect.
+    /// Entries of revoked keys that lie past the valid end of their logs.
     pub revoked: Vec<RevokedEntries>,
-    /// Epoch of the charter in the store.
+    /// Epoch of the latest charter, from the store or the node directory.
     pub charter_epoch: u64,
-    /// Why the charter in force does not admit the node, if it does not.
+    /// Reason why the current charter does not admit the node, if it does not.
     pub not_admitted: Option<NotAdmitted>,
-    /// Time of the highest stamp that it knows.
+    /// Wall-clock component of the highest HLC timestamp in the store.
     pub hlc_time: WallMs,
-    /// Certificates of the nodes that wrote logs.
+    /// Certificates of the origins of the stored logs.
     pub certificates: Vec<NodeCertificate>,
 }
 
-/// Opens a stopped node's store and reads what a start would read.
+/// Opens a stopped node's store and reads the state that the node would read at startup.
 ///
 /// # Errors
-/// The store cannot be opened or read, or a node has it open.
+///
+/// Fails if the store cannot be opened or read, or if a node has it open.
 pub fn inspect(config: &NodeConfig) -> anyhow::Result<StoppedStore> {
     let store = boot::open(config)?;
     let reader = store.reader();
@@ -72,23 +73,26 @@ pub fn inspect(config: &NodeConfig) -> anyhow::Result<StoppedStore> {
     })
 }
 
-/// Whether the fence tells of an earlier incarnation of a node whose store is not there.
+/// Returns whether the fence shows that the node had a store. Call this only if the store is missing.
 ///
 /// # Errors
-/// The fence is there but cannot be read.
+///
+/// Fails if the fence exists but cannot be read.
 pub fn has_lost_store(config: &NodeConfig) -> anyhow::Result<bool> {
-    // A store in memory is gone after each stop, as was wanted.
+    // An in-memory store is expected to be lost on every stop.
     let is_persistent = config.store.engine != EngineKind::Memory;
     Ok(is_persistent && *Fence::load(&fence_path(config))?.state() != FenceState::Absent)
 }
 
-/// Why the charter in a stopped node's store does not admit the node, if it does not. Nothing is said of a node without
-/// a store, nor of one that runs, which says it itself.
+/// Returns the reason why the latest charter of a stopped node does not admit it, if any.
+///
+/// Returns `None` if the node has no store, or if it is running and can report this itself.
 ///
 /// # Errors
-/// The store cannot be opened or read.
+///
+/// Fails if the store cannot be opened or read.
 pub fn not_admitted(config: &NodeConfig) -> anyhow::Result<Option<NotAdmitted>> {
-    // The lock is let go of at once: opening the store takes it again.
+    // This lock is released immediately, because opening the store acquires it again.
     match StoreLock::acquire(&config.store.path).map(|lock| lock.is_some()) {
         Ok(false) | Err(OpenError::Locked { .. }) => return Ok(None),
         Ok(true) => {}
@@ -98,7 +102,7 @@ pub fn not_admitted(config: &NodeConfig) -> anyhow::Result<Option<NotAdmitted>> 
     Ok(NotAdmitted::check(&current, &config.certificate).err())
 }
 
-/// Forked logs. A fork is settled when the same node has another log that is not forked.
+/// Returns the status of each forked log. A fork is settled if the same node also has a log that is not forked.
 fn forks(logs: &[RestoredLog]) -> Vec<ForkStatus> {
     let origin = |log: &RestoredLog| certificate(&log.row.descriptor.certificate);
     let unforked = logs.iter().filter(|log| log.fork.is_none()).filter_map(origin);

@@ -1,4 +1,4 @@
-//! The API of a running node.
+//! Startup and shutdown of the node's HTTP API, subscription hub and sinks.
 
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
@@ -18,13 +18,13 @@ use crate::config::{NodeConfig, TokenRole};
 use crate::service::NodeService;
 use crate::service::source::NodeEvents;
 
-/// Longest time that open requests get to finish when the node stops.
+/// Maximum time for requests in progress to finish during shutdown.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// An address that is listened on, and the certificate for it if clients come over TLS.
+/// A bound socket and, if it serves TLS, its certificate.
 type Listener = (TcpListener, Option<Arc<Tls>>);
 
-/// Listens on all addresses of the API.
+/// Binds all configured API addresses.
 pub(super) fn bind(config: &crate::config::ApiConfig) -> anyhow::Result<Vec<Listener>> {
     let bind = |key: &str, address: SocketAddr| {
         TcpListener::bind(address)
@@ -37,7 +37,7 @@ pub(super) fn bind(config: &crate::config::ApiConfig) -> anyhow::Result<Vec<List
     Ok(listeners)
 }
 
-/// What the configuration says of the API.
+/// Derives the API's configuration from the node's.
 pub(super) fn api_config(config: &NodeConfig) -> ApiConfig {
     let tokens = config.api.tokens.iter().map(|token| Token {
         name: token.name.clone(),
@@ -60,7 +60,7 @@ pub(super) fn api_config(config: &NodeConfig) -> ApiConfig {
     }
 }
 
-/// The running API.
+/// Handle to the running API servers and sinks.
 pub(super) struct ApiTask {
     pub(super) api: Api<NodeService>,
     pub(super) hub: Hub,
@@ -101,14 +101,14 @@ impl ApiTask {
         for (listener, tls) in listeners {
             let mut stopped = stop.subscribe();
             servers.spawn(vatra_api::serve(api.clone(), listener, tls, server, async move {
-                // A sender that is dropped means the same.
+                // A dropped sender also means shutdown.
                 let _ = stopped.wait_for(|stopped| *stopped).await;
             }));
         }
         ApiTask { api, hub, stop, servers, sinks }
     }
 
-    /// Ends streams at once and lets open requests finish.
+    /// Closes event streams immediately and waits for other requests to finish.
     pub(super) async fn stop(mut self) {
         self.sinks.abort();
         self.hub.close();

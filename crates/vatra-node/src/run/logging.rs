@@ -1,4 +1,4 @@
-//! Structured logs on standard error.
+//! Structured logging to standard error.
 
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::prelude::*;
@@ -6,24 +6,24 @@ use tracing_subscriber::{Registry, fmt, reload};
 
 use crate::config::LogLevel;
 
-/// Variable of the environment that chooses what is logged, such as `info` or `vatra=debug`.
+/// Environment variable that sets the log filter, such as `info` or `vatra=debug`.
 const LOG_ENV_VAR: &str = "VATRA_LOG";
 
-/// How log lines look.
+/// Output format of the log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum LogFormat {
-    /// For people.
+    /// Human-readable text.
     #[default]
     Text,
-    /// One JSON object a line, for machines.
+    /// One JSON object per line.
     Json,
 }
 
-/// Changes the level of the log while it is written.
+/// Handle for changing the log level at runtime.
 pub(crate) struct LogControl(Option<reload::Handle<Targets, Registry>>);
 
 impl LogControl {
-    /// Logs from this gravity on; refused where the environment chooses what is logged.
+    /// Sets the log level. Fails if the filter was set through `VATRA_LOG`.
     pub(crate) fn set(&self, level: LogLevel) -> anyhow::Result<()> {
         match &self.0 {
             Some(control) => Ok(control.reload(filter(level))?),
@@ -32,7 +32,7 @@ impl LogControl {
     }
 }
 
-/// Starts logging. `VATRA_LOG` chooses what is logged and goes before the configuration's level.
+/// Installs the global log subscriber. `VATRA_LOG` overrides the configured level.
 pub(crate) fn start(format: LogFormat, level: LogLevel) -> anyhow::Result<LogControl> {
     let env_filter = match std::env::var(LOG_ENV_VAR) {
         Ok(text) => {
@@ -47,7 +47,7 @@ pub(crate) fn start(format: LogFormat, level: LogLevel) -> anyhow::Result<LogCon
     let (filter, control) = reload::Layer::new(env_filter.unwrap_or_else(|| filter(level)));
     let lines = fmt::layer()
         .with_writer(std::io::stderr)
-        // Telling that a line was lost would panic where standard error is a file on a full disk.
+        // Reporting a failed write would panic if standard error is a file on a full disk.
         .log_internal_errors(false)
         .with_target(false)
         .with_ansi(std::io::IsTerminal::is_terminal(&std::io::stderr()));
@@ -60,7 +60,8 @@ pub(crate) fn start(format: LogFormat, level: LogLevel) -> anyhow::Result<LogCon
     Ok(LogControl((!has_env_filter).then_some(control)))
 }
 
-/// What is logged at a level. The libraries for QUIC and Raft tell much that is none of an operator's business.
+/// Returns the filter for `level`. The QUIC and Raft libraries are restricted further, because most of their output is
+/// irrelevant to operators.
 fn filter(level: LogLevel) -> Targets {
     let level = match level {
         LogLevel::Error => LevelFilter::ERROR,
@@ -69,7 +70,7 @@ fn filter(level: LogLevel) -> Targets {
         LogLevel::Debug => LevelFilter::DEBUG,
         LogLevel::Trace => LevelFilter::TRACE,
     };
-    // openraft logs an error for every heartbeat to a node that is away.
+    // openraft logs an error for every heartbeat to an unreachable node.
     let raft = if level > LevelFilter::INFO { LevelFilter::INFO } else { LevelFilter::OFF };
     Targets::new().with_default(level).with_target("openraft", raft).with_target("quinn", level.min(LevelFilter::WARN))
 }

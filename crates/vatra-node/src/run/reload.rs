@@ -1,4 +1,4 @@
-//! Taking over a changed configuration while the node runs: on SIGHUP, and when a caller of the API asks for it.
+//! Configuration reload at runtime, triggered by SIGHUP or an API request.
 
 use std::sync::{Arc, PoisonError};
 
@@ -20,15 +20,15 @@ use crate::runtime::peer_policy::PeerPolicy;
 use crate::runtime::rate_limit::OriginRate;
 use crate::service::NodeService;
 
-/// Callers that may wait for a reload.
+/// Maximum number of queued reload requests.
 pub(super) const QUEUE_MAX: usize = 16;
 
-/// The answer to a caller who asked for a reload.
+/// Channel for the result of a reload request.
 pub(crate) type Reply = oneshot::Sender<Result<ReloadResult, ServiceError>>;
 
-/// All that a change of the configuration can reach.
+/// The task that applies configuration changes, with handles to every component that they affect.
 pub(super) struct Reloader {
-    /// What the node runs with.
+    /// The active configuration.
     pub(super) config: watch::Sender<Arc<NodeConfig>>,
     pub(super) shared: Arc<DriverHandle>,
     pub(super) origin_rate: OriginRate,
@@ -38,7 +38,7 @@ pub(super) struct Reloader {
 }
 
 impl Reloader {
-    /// Reloads whenever it is told to, one time after the other.
+    /// Handles reload triggers one at a time, and keeps the charter file up to date.
     pub(super) async fn run(self, mut hangup: Signal, mut requests: mpsc::Receiver<Reply>) {
         self.sync_charter_file().await;
         loop {
@@ -65,14 +65,14 @@ impl Reloader {
                 Err(error) => tracing::error!(%error, "failed to reload configuration; keeping the previous one"),
             }
             if let Some(reply) = reply {
-                // A caller that went away needs no answer.
+                // The client may have disconnected.
                 let _ = reply.send(result);
             }
         }
     }
 
-    /// Writes the charter in force to its file, by which commands go, unless somebody has just put one there that says more
-    /// or something else.
+    /// Writes the current charter to the charter file, which CLI commands read. A file that is newer or has diverged is
+    /// left alone.
     async fn sync_charter_file(&self) {
         let charter = self.shared.trust.read().unwrap_or_else(PoisonError::into_inner).charter().clone();
         let (dir, path) = (self.config.borrow().dir.clone(), self.config.borrow().charter_file.clone());
@@ -159,7 +159,7 @@ impl Reloader {
         reloaded
     }
 
-    /// Hands the charter beside the configuration to the core if it continues the one in force; says whether it does.
+    /// Submits the charter file to the core if it extends the current charter. Returns whether it did.
     fn reload_charter(&self, config: &NodeConfig) -> Result<bool, String> {
         let trust = self.shared.trust.read().unwrap_or_else(PoisonError::into_inner).clone();
         let bytes = config.charter.encode();

@@ -1,7 +1,8 @@
-//! Making the store anew from its entries when anything else in it is damaged.
+//! Automatic rebuild of the store from its entries when derived data is corrupt.
 //!
-//! All else follows from entries, so wrong rows would give wrong answers for ever. A running node that meets such a row stops
-//! and starts itself again with the order to repair: nothing of the old process is left that could hold the store.
+//! All other rows are derived from entries, and a corrupt one would cause wrong responses indefinitely. A node that
+//! finds such a row shuts down and re-executes itself with a repair flag, which guarantees that nothing in the process
+//! still has the store open.
 
 use std::os::unix::process::CommandExt;
 use std::process::Command;
@@ -16,25 +17,27 @@ use super::notify;
 use crate::config::NodeConfig;
 use crate::maintenance::{self, RepairOutcome};
 
-/// Variable of the environment by which a node orders itself to begin with a repair.
+/// Environment variable that tells a re-executed node to rebuild its store first.
 const REPAIR_ENV_VAR: &str = "VATRA_REPAIR";
-/// Time between looks whether a damaged row was met.
+/// Interval between checks for corrupt rows.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Time between two keep-alives during a repair and the start after it; the watchdog waits for 30 seconds.
+/// Interval between keep-alive notifications during a rebuild and the following startup. The watchdog timeout is 30
+/// seconds.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
-/// Time that a keep-alive gives a start, in microseconds.
+/// Extension of the startup timeout that each keep-alive requests, in microseconds.
 const START_TIMEOUT_EXTENSION_US: u32 = 60_000_000;
 
-/// What this process may still do about a damaged store.
+/// State of automatic store repair in this process.
 pub(super) struct AutoRepair {
-    /// It was started for a repair, which failed.
+    /// Whether this process was started for a rebuild that then failed.
     has_failed: bool,
-    /// As long as it is there, the service manager hears that this process goes on.
+    /// Guard that keeps sending keep-alive notifications to the service manager until it is dropped.
     keep_alive: Option<Sender<()>>,
 }
 
 impl AutoRepair {
-    /// Makes the store anew, if this process was started for that. If it fails, the node goes on with what it has.
+    /// Rebuilds the store if this process was started for that purpose. After a failure, the node continues with the
+    /// existing store.
     pub(super) fn begin(config: &NodeConfig) -> AutoRepair {
         if std::env::var_os(REPAIR_ENV_VAR).is_none() {
             return AutoRepair { has_failed: false, keep_alive: None };
@@ -43,29 +46,29 @@ impl AutoRepair {
         AutoRepair { has_failed: !repair(config), keep_alive }
     }
 
-    /// The node serves, and tells the watchdog by itself.
+    /// Stops the keep-alive notifications. The node is now serving and notifies the watchdog itself.
     pub(super) fn finish_startup(&mut self) {
         self.keep_alive = None;
     }
 
-    /// Whether a store that does not open, or in which a damaged row was met, is to be made anew.
+    /// Returns whether an automatic rebuild may be attempted.
     fn may_rebuild(&self, config: &NodeConfig) -> bool {
-        // A disk that goes on to damage what it holds would be filled with copies.
+        // Each rebuild keeps the old store, so repeated rebuilds would fill a disk that keeps corrupting data.
         !self.has_failed && maintenance::earlier_repair(config).is_none()
     }
 
-    /// Whether a repair helps a store that does not open.
+    /// Returns whether a store that failed to open should be rebuilt.
     pub(super) fn can_fix_open_failure(&self, config: &NodeConfig) -> bool {
         self.may_rebuild(config) && maintenance::has_non_entry_corruption(config)
     }
 
-    /// Waits until a damaged row was met that is no entry, and a repair is to be tried.
+    /// Waits until corruption outside the entries is detected and a rebuild may be attempted.
     pub(super) async fn wait_until_needed(&self, config: &NodeConfig, reader: &Reader) {
         let mut ticks = tokio::time::interval(CHECK_INTERVAL);
         let mut is_logged = false;
         loop {
             ticks.tick().await;
-            // An engine that met damage in its own structure takes no writes until the store is made anew.
+            // An engine that finds corruption in its own structures stays read-only until the store is rebuilt.
             let is_engine_intact = !matches!(reader.health(), Health::ReadOnly { reason: ReadOnlyReason::Corrupt, .. });
             if is_engine_intact && !reader.needs_rebuild() {
                 continue;
@@ -86,7 +89,7 @@ impl AutoRepair {
     }
 }
 
-/// Tells the service manager that this process goes on, until the result is dropped.
+/// Sends keep-alive notifications to the service manager until the returned sender is dropped.
 fn keep_alive() -> Sender<()> {
     let (sender, ended) = mpsc::channel();
     std::thread::spawn(move || {
@@ -100,7 +103,7 @@ fn keep_alive() -> Sender<()> {
     sender
 }
 
-/// Makes the store anew; `false` if that failed, and the store is as it was.
+/// Rebuilds the store. Returns `false` on failure, in which case the store is unchanged.
 fn repair(config: &NodeConfig) -> bool {
     tracing::warn!("rebuilding store from its entries");
     let started = Instant::now();
@@ -117,7 +120,7 @@ fn repair(config: &NodeConfig) -> bool {
     }
 }
 
-/// Starts this program again in this process, with the order to repair. Comes back only if that fails.
+/// Re-executes the current binary with the repair flag set. Returns only on failure.
 pub(super) fn restart_for_repair() -> anyhow::Error {
     let error = Command::new("/proc/self/exe").args(std::env::args_os().skip(1)).env(REPAIR_ENV_VAR, "1").exec();
     anyhow!(error).context("failed to restart the node to rebuild its store; run `vatra fsck --repair`")

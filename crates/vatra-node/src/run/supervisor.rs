@@ -1,4 +1,4 @@
-//! The threads and tasks of a node, and the alarm when one of them ends.
+//! Spawning and supervision of the node's threads and tasks.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -17,14 +17,15 @@ use crate::runtime::lifecycle;
 use crate::runtime::rate_limit::OriginRate;
 use crate::site::forward_claim_changes;
 
-/// A task that lasts as long as the node.
+/// A task that runs for the lifetime of the node.
 type TaskFuture = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// Threads that answer requests: one reads the store while another packs.
+/// Number of threads that serve catch-up requests. With two, one can read the store while the other compresses.
 const SERVE_THREADS: usize = 2;
 
-/// Reports that a part of the node has ended by a panic, or at all if it must never end by itself. A node lives
-/// with all of its parts or stops.
+/// Drop guard that reports a fault if its component panics, or exits although it must not.
+///
+/// Any fault stops the whole node, which never runs with a component missing.
 struct FaultGuard {
     component: &'static str,
     metrics: Arc<Metrics>,
@@ -79,7 +80,7 @@ pub(super) fn start_threads(
             work.await;
         });
     };
-    // Control frames are checked within a runtime, which the site needs.
+    // The control lane runs as a task, because site messages need a Tokio runtime.
     let control_ingest = Ingest { site: Some((shared.site.clone(), me.clone())), ..ingest() };
     let link_events =
         lifecycle::run(link_events, control, control_ingest, shared.mailbox.clone(), shared.links.clone());
@@ -127,7 +128,7 @@ mod tests {
         let metrics = Arc::new(Metrics::register(&mut Registry::default()));
         let (faults, faults_rx) = watch::channel(None);
         let guard = FaultGuard { component, metrics: metrics.clone(), faults, must_not_exit };
-        // How it ended is what the alarm tells.
+        // The guard reports how the thread exited.
         let _ = spawn(guard, work).expect("thread starts").join();
         (*faults_rx.borrow() == Some(component), metrics.projector.panics.get())
     }

@@ -1,5 +1,7 @@
-//! Where other nodes were last, kept over a restart: after a long time the addresses in the charter may be old, and
-//! whoever moved tells only those that it is linked with.
+//! Persistent address book with the last known addresses of other nodes.
+//!
+//! The addresses in the charter can become outdated, and a node that moves announces its new address only over its
+//! existing links. Saving the announcements lets this node reconnect after a restart.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -9,15 +11,15 @@ use vatra_model::{MemberCode, NodeKey, codec};
 use vatra_replica::Trust;
 use vatra_store::{Commit, MetaKey, Reader};
 
-/// The row that keeps them.
+/// Key of the store row that contains the address book.
 pub(crate) const ADDRESS_BOOK_KEY: MetaKey = MetaKey::new("whereabouts");
-/// Changes are written together, at most once in this time: most moves are followed by others.
+/// Minimum interval between writes. Address changes tend to come in bursts, so they are batched.
 const WRITE_INTERVAL: Duration = Duration::from_secs(60);
 
-/// A node with its member and the addresses that it told last.
+/// A node, its member and the addresses that it last announced.
 type Row = (NodeKey, (MemberCode, Vec<SocketAddr>));
 
-/// Where each node was last.
+/// The last known addresses of each node.
 #[derive(Debug)]
 pub(crate) struct AddressBook {
     nodes: BTreeMap<NodeKey, (MemberCode, Vec<SocketAddr>)>,
@@ -26,11 +28,13 @@ pub(crate) struct AddressBook {
 }
 
 impl AddressBook {
+    /// Loads the address book from the store.
+    ///
     /// # Errors
-    /// The store cannot be read.
+    /// Fails if the store cannot be read.
     pub(crate) fn load(reader: &Reader) -> anyhow::Result<AddressBook> {
         let rows: Vec<(NodeKey, String, Vec<SocketAddr>)> = match reader.meta(ADDRESS_BOOK_KEY)? {
-            // A damaged row is no reason not to start: the charter has addresses too.
+            // A row that cannot be decoded must not prevent startup, because the charter also provides addresses.
             Some(bytes) => codec::decode(&bytes, "address book").unwrap_or_default(),
             None => Vec::new(),
         };
@@ -40,7 +44,7 @@ impl AddressBook {
         Ok(AddressBook { nodes: rows.into_iter().filter_map(row).collect(), is_dirty: false, last_write: None })
     }
 
-    /// Takes in what nodes tell now, and forgets those that the charter does not admit any more.
+    /// Records the currently announced addresses, and removes nodes that the charter no longer admits.
     pub(crate) fn learn<'a>(
         &mut self,
         trust: &Trust,
@@ -66,12 +70,12 @@ impl AddressBook {
         self.nodes.iter().map(|(node, (_, addresses))| (node, addresses.as_slice()))
     }
 
-    /// What is not written yet is to be written now: the node stops.
+    /// Makes pending changes due immediately. Called at shutdown.
     pub(crate) fn expedite(&mut self) {
         self.last_write = None;
     }
 
-    /// What is to be written now, if anything is.
+    /// Returns a commit with the pending changes if a write is due, and marks them as written.
     pub(crate) fn take_pending_commit(&mut self, now: Instant) -> Option<Commit> {
         let is_due = self.last_write.is_none_or(|written| now.duration_since(written) >= WRITE_INTERVAL);
         if !self.is_dirty || !is_due {

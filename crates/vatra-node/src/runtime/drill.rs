@@ -1,4 +1,4 @@
-//! Drills: links cut on purpose, by an operator, for a time, and healed by themselves.
+//! Drills: temporary link cuts that an operator starts and that heal automatically.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -10,23 +10,23 @@ use vatra_transport::{Mesh, PeerSet};
 use crate::runtime::clock::wall;
 use crate::runtime::ingest::SharedTrust;
 
-/// A drill under way.
+/// An active drill.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Drill {
-    /// Members cut off; empty = all of them.
+    /// The members that are cut off. An empty set means all members.
     pub(crate) members: BTreeSet<MemberCode>,
-    /// When it began.
+    /// Start time.
     pub(crate) since: WallMs,
-    /// Who ordered it.
+    /// Name of the token that started the drill.
     pub(crate) by: String,
-    /// When it heals by itself.
+    /// Time at which the drill ends automatically.
     pub(crate) until: WallMs,
-    /// Why, in the operator's words.
+    /// The reason that the operator gave.
     pub(crate) reason: String,
     number: u64,
 }
 
-/// Cuts and heals.
+/// Controller that starts and ends drills. At most one drill is active.
 pub(crate) struct Drills {
     mesh: Mesh,
     trust: SharedTrust,
@@ -44,12 +44,12 @@ impl Drills {
         Drills { mesh, trust, state: Mutex::default() }
     }
 
-    /// The drill under way.
+    /// Returns the active drill.
     pub(crate) fn active(&self) -> Option<Drill> {
         self.lock().drill.clone()
     }
 
-    /// Cuts the links to members (all of them if none is named) for a time. A drill under way is replaced.
+    /// Cuts the links to `members`, or to all members if the set is empty, for `seconds`. Replaces any active drill.
     pub(crate) fn cut(self: &Arc<Self>, members: BTreeSet<MemberCode>, seconds: u64, reason: String, by: String) {
         let ms = seconds.saturating_mul(1000);
         let since = wall();
@@ -67,6 +67,7 @@ impl Drills {
         tracing::warn!(members, until = %drill.until, reason = drill.reason, by = drill.by,
             "drill started; links are cut");
         let drills = Arc::clone(self);
+        // The number prevents this timer from ending a later drill that has replaced this one.
         let number = drill.number;
         tokio::spawn(async move {
             tokio::time::sleep(Duration::from_millis(ms)).await;
@@ -74,7 +75,7 @@ impl Drills {
         });
     }
 
-    /// Ends the drill; `false` if there was none.
+    /// Ends the active drill. Returns `false` if there was none.
     pub(crate) fn heal(&self) -> bool {
         self.end(None)
     }
@@ -90,7 +91,7 @@ impl Drills {
         ends
     }
 
-    /// The nodes of members. A node that becomes known later is cut off when the drill names all members.
+    /// Returns the nodes to cut off. Nodes that become known later are only affected if the drill covers all members.
     fn affected(&self, members: &BTreeSet<MemberCode>) -> PeerSet {
         if members.is_empty() {
             return PeerSet::All;

@@ -1,4 +1,4 @@
-//! The driver: the one thread that does the rounds of the core, and carries out what they come to.
+//! The driver thread, which owns the core, runs its rounds and carries out their outputs.
 
 mod neighbours;
 mod outputs;
@@ -37,47 +37,47 @@ use crate::runtime::serve_queue::ServeQueue;
 use crate::service::recent::RecentEvents;
 use crate::site::SerialNumbers;
 
-/// Changes that one round takes: more would make an alert that comes next wait for a longer commit.
+/// Maximum number of changes per round. Larger rounds would make the next alert wait for a longer commit.
 const ROUND_CHANGES_MAX: usize = 1024;
-/// Time between looks at what is not the core's: links, bans, who can be reached.
+/// Interval for housekeeping outside the core: links, bans and reachability.
 const HOUSEKEEPING_INTERVAL: Duration = Duration::from_secs(1);
-/// Rounds that a stopping node does for calls whose record was under work.
+/// Maximum number of extra rounds at shutdown for completing deferred calls.
 const SHUTDOWN_ROUNDS_MAX: usize = 8;
 
-/// A question, with what becomes of its answer.
+/// A read-only query that runs on the driver thread and sends its own result.
 type CoreQuery = Box<dyn FnOnce(&NodeCore, Now) + Send>;
 
-/// Something for the driver.
+/// A message in the driver's mailbox.
 pub(crate) enum DriverInput {
-    /// For the replica as it is.
+    /// An input that is passed to the replica unchanged.
     Replica(Input),
-    /// For the replica, if the link is still the one.
+    /// A replica input from a link. It is dropped if that link is no longer current.
     FromLink { node: NodeKey, link: LinkId, input: Input },
-    /// The operator wants to be linked with others than before.
+    /// The peer configuration has changed.
     PeerPolicy(PeerPolicy),
-    /// The node has other sealing keys, or holds other members back.
+    /// The sealing keys or the `sealing.hold` list have changed.
     Sealing(SealingConfig),
-    /// A link came up.
+    /// A link was established.
     LinkUp { node: NodeKey, link: LinkId, cost: Cost },
-    /// A link went down.
+    /// A link was closed or lost.
     LinkDown { node: NodeKey, link: LinkId },
-    /// A local caller wants operations done.
+    /// Operations from a local client.
     Call { ops: Vec<LocalOp>, options: CallOptions, reply: oneshot::Sender<Vec<LocalResult>> },
-    /// Entries that came in a file.
+    /// Entries from a bundle.
     Import { logs: Vec<CheckedLog>, entries: Vec<Arc<CheckedEntry>>, reply: oneshot::Sender<ImportResult> },
-    /// The site wants rows of its own written.
+    /// Rows of the site's Raft state to commit.
     WriteSiteRows { rows: Vec<RowChange>, done: oneshot::Sender<Result<(), String>> },
-    /// Somebody wants to know something of the core.
+    /// A query of the core's state.
     Query(CoreQuery),
 }
 
-/// What the driver shares with the other threads and with the service.
+/// State that the driver shares with the other threads and with the API service.
 pub(crate) struct DriverHandle {
     pub(crate) mailbox: Arc<Mailbox<DriverInput>>,
     pub(crate) serve_queue: Arc<ServeQueue>,
     pub(crate) links: Arc<Links>,
     pub(crate) trust: SharedTrust,
-    /// Told when the charter in force says something new.
+    /// Signalled when the current charter changes.
     pub(crate) charter_changed: Notify,
     pub(crate) views: Arc<Views>,
     pub(crate) listing: Arc<RwLock<Listing>>,
@@ -87,42 +87,43 @@ pub(crate) struct DriverHandle {
     pub(crate) scrub: Arc<Scrub>,
     pub(crate) audit: AuditWriter,
     pub(crate) durable: watch::Sender<Position>,
-    /// Counts up when the state of the node, or who holds what, has changed.
+    /// Counters that increase when the node's status, the reach of records or a claim changes.
     pub(crate) node_changes: watch::Sender<NodeChangeCounts>,
-    /// State rows as of the last durable commit: digest and counts.
+    /// The state digest and record counts as of the last durable commit.
     pub(crate) state: watch::Sender<StateRow>,
-    /// Beats once a round, for the watchdog.
+    /// Time of the driver's last round, for the watchdog.
     pub(crate) pulse: watch::Sender<Instant>,
-    /// Whether the driver waits for its disk.
+    /// Tracker for the disk write in progress.
     pub(crate) disk: Arc<DiskWait>,
-    /// What the nodes of this site agree on.
+    /// The site's Raft group.
     pub(crate) site: Arc<Site>,
-    /// Numbers for new alerts.
+    /// Allocator of serial numbers for new alerts.
     pub(crate) serials: Arc<SerialNumbers>,
 }
 
 impl DriverHandle {
-    /// Asks the core something; `None` if the node is stopping or has too much to do.
+    /// Runs a read-only query on the driver thread. Returns `None` if the node is stopping or the mailbox is full.
     pub(crate) fn query<T: Send + 'static>(
         &self,
         read: impl FnOnce(&NodeCore, Now) -> T + Send + 'static,
     ) -> Option<oneshot::Receiver<T>> {
         let (reply, response) = oneshot::channel();
         let read = DriverInput::Query(Box::new(move |core, now| {
-            // Who went away needs no answer.
+            // The requester may have dropped its receiver.
             let _ = reply.send(read(core, now));
         }));
         self.mailbox.try_post(Urgency::Control, Weight::SMALL, read).ok().map(|()| response)
     }
 
-    /// What is durable becomes visible to readers. The last event among it, which subscribers are still to hear of.
+    /// Publishes a committed update to the listing and the event cache. Returns the position of its last event, which
+    /// the caller must announce to subscribers.
     fn publish_update(&self, update: ReaderUpdate, at: WallMs) -> Option<Position> {
         if let Some(first) = update.events.first().filter(|_| update.has_retraction) {
-            // What was told before is read anew by whoever asks for it again.
+            // Evict earlier events, so that they are read from the store with the retraction applied.
             self.recent.invalidate_to(Position(first.position.0 - 1));
         }
         let mut listing = self.listing.write().unwrap_or_else(PoisonError::into_inner);
-        // As a start would note them from the stream's rows.
+        // Use the same time that a restart would load from the stream rows.
         let at = update.events.first().map_or(at, |event| event.received_at);
         let mut summaries = update.summaries;
         let hiding = update.events.iter().filter(|event| event.summary.is_none());
@@ -143,18 +144,18 @@ impl DriverHandle {
     }
 }
 
-/// What those who follow the state of the node hear changes of.
+/// The parts of the node's state whose changes are announced to subscribers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct AnnouncedState {
     links: Vec<NodeKey>,
     reachable: BTreeSet<NodeKey>,
     is_writable: bool,
     charter: [u8; 32],
-    /// The hash of what each node said that it holds.
+    /// The frontier hash that each node has announced.
     frontiers: BTreeMap<NodeKey, [u8; 32]>,
 }
 
-/// The driver's own.
+/// State owned by the driver thread.
 pub(crate) struct Driver {
     pub(crate) shared: Arc<DriverHandle>,
     pub(crate) clock: Clock,
@@ -162,16 +163,16 @@ pub(crate) struct Driver {
     mesh: Mesh,
     packer: Packer,
     neighbours: Neighbours,
-    /// Local callers that wait for their answer.
+    /// Reply channels of the local calls in progress.
     callers: HashMap<u64, oneshot::Sender<Vec<LocalResult>>>,
-    /// Importers of files that do.
+    /// Reply channels of the import batches in progress.
     importers: HashMap<u64, oneshot::Sender<ImportResult>>,
     next_id: u64,
-    /// The last event that readers can see.
+    /// Position of the last event that is visible to readers.
     published_to: Position,
-    /// What outputs have led to, for the next round.
+    /// Inputs for the next round that resulted from carrying out outputs.
     late_inputs: Vec<CoreInput>,
-    /// What followers of the state were told last.
+    /// The state that was last announced to subscribers.
     announced: AnnouncedState,
 }
 
@@ -201,7 +202,7 @@ impl Driver {
         }
     }
 
-    /// Runs until the mailbox is closed and empty.
+    /// Runs rounds until the mailbox is closed and drained.
     pub(crate) fn run(mut self) {
         let mut items = Vec::new();
         self.trust_changed();
@@ -213,7 +214,7 @@ impl Driver {
             self.shared.metrics.rejected_logs.set(gauge(self.core.replica().rejected_logs()));
             self.shared.pulse.send_replace(Instant::now());
         }
-        // What others told is not forgotten.
+        // Save the address book before exiting.
         self.neighbours.address_book.expedite();
         self.persist_peer_state(Instant::now());
         for _ in 0..SHUTDOWN_ROUNDS_MAX {
@@ -245,18 +246,18 @@ impl Driver {
         self.handle_outputs(outputs);
     }
 
-    /// What an item is for the core, if it is for the core.
+    /// Converts a mailbox item into a core input, or handles it directly and returns `None`.
     fn input_of(&mut self, item: DriverInput) -> Option<CoreInput> {
         Some(match item {
             DriverInput::Replica(input) => CoreInput::Replica(input),
             DriverInput::FromLink { node, link, input } => {
-                // Entries too while the store takes no writes: the core keeps the logs that they describe, which
-                // are told once on each lane, and asks for the rest again.
+                // Pass on entries even while the store is read-only. The core needs their log descriptors, which are
+                // sent only once per lane, and requests the entries again later.
                 let is_live = self.neighbours.links.get(&node) == Some(&link);
                 return is_live.then_some(CoreInput::Replica(input));
             }
             DriverInput::LinkUp { node, link, cost } => {
-                // What the link before asked for, under numbers of its own, is no use on this one.
+                // Request numbers are per link, so requests from the previous link are meaningless on this one.
                 self.shared.serve_queue.remove_peer(node);
                 self.neighbours.links.insert(node, link);
                 CoreInput::Replica(Input::LinkUp { peer: node, cost })
@@ -294,7 +295,7 @@ impl Driver {
             DriverInput::WriteSiteRows { rows, done } => {
                 let commit = Commit { site: rows, ..Commit::default() };
                 let result = if commit.is_empty() { Ok(()) } else { self.core.commit_rows(&commit) };
-                // A site that has ended needs no answer.
+                // The site may already have shut down.
                 let _ = done.send(result.map_err(|error| error.to_string()));
                 return None;
             }
@@ -318,10 +319,10 @@ impl Driver {
         self.next_id
     }
 
-    /// Tells those who follow the state of the node that it has changed.
+    /// Notifies subscribers if the node's status or the known frontiers have changed.
     fn announce_node_changes(&mut self) {
-        // The stream itself holds one receiver. Without subscribers the busiest loop of the node does not compare anything;
-        // the first change after somebody has subscribed is then announced with those before it.
+        // The stream hub always has one receiver. Without other subscribers, skip the comparison to keep the driver
+        // loop fast; the first announcement after a subscription then includes the earlier changes.
         if self.shared.node_changes.receiver_count() <= 1 {
             return;
         }

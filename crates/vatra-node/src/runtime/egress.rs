@@ -1,4 +1,5 @@
-//! Entries out: answers to requests from the store.
+//! The serving side of catch-up (anti-entropy): reads requested ranges and strays from the store and sends them to
+//! peers.
 
 use std::sync::Arc;
 
@@ -16,10 +17,10 @@ use crate::health::metrics::Metrics;
 use crate::runtime::links::{Links, Sender, encode};
 use crate::runtime::serve_queue::ServeQueue;
 
-/// Stored entries that one request looks through in one go.
+/// Maximum number of stored entries that one request scans before yielding to other requests.
 const URGENT_SCAN_MAX: usize = 50_000;
 
-/// What a sending thread needs.
+/// State of a thread that serves catch-up requests.
 pub(crate) struct Egress {
     pub(crate) mesh: Mesh,
     pub(crate) links: Arc<Links>,
@@ -32,8 +33,10 @@ impl Egress {
         Sender { mesh: &self.mesh, packer, origins: &self.origins, compress_harder: true }
     }
 
-    /// Answers requests until the queue is closed. A peer whose queue is full is left for a moment, so that a
-    /// thin link never keeps the others waiting.
+    /// Serves requests until the queue is closed.
+    ///
+    /// If a peer's send queue is full, its request is requeued with a short delay, so that a low-bandwidth link never
+    /// blocks other peers.
     pub(crate) fn run(self, serve_queue: &ServeQueue, reader: &Reader) {
         let mut packer = Packer::new();
         while let Some((peer, want)) = serve_queue.next() {
@@ -48,7 +51,8 @@ impl Egress {
         }
     }
 
-    /// Sends as much of an answer as there is room for; what is left of it otherwise.
+    /// Sends as much of a response as the peer's queue accepts. Returns the remainder of the request, or `None` if it
+    /// is complete.
     fn serve(
         &self,
         packer: &mut Packer,
@@ -65,8 +69,9 @@ impl Egress {
         })
     }
 
-    /// Sends strays from where they are kept; the places of those that found no room otherwise. The end of the answer
-    /// is still to be told when none is left.
+    /// Sends the requested strays, followed by `Done`.
+    ///
+    /// Returns the unsent items if the peer's queue fills up. An empty list means that only `Done` remains to be sent.
     fn serve_strays(
         &self,
         packer: &mut Packer,
@@ -130,7 +135,8 @@ impl Egress {
                     continue;
                 }
                 let entry = unpack_entry(packer, &row.bytes)?;
-                // Whoever is on a thin line asks for little, so that a fresh alert does not queue behind much.
+                // A peer on a low-bandwidth link sets a small budget, so that a new alert does not queue behind a large
+                // response.
                 if frame.is_full_with(&entry, FRAME_ENTRIES_BYTES.min(remaining.budget as usize)) {
                     if !self.send(packer, (peer, lane), &mut remaining, &mut frame)? {
                         return Ok(Some(remaining));
@@ -145,7 +151,7 @@ impl Egress {
             match page.last.and_then(Seq::next) {
                 Some(after) if page.has_more && scanned < URGENT_SCAN_MAX => next = after,
                 Some(after) if page.has_more => {
-                    // It goes on after the requests of others.
+                    // Yield to other requests and continue from here later.
                     if frame.entries.is_empty() || self.send(packer, (peer, lane), &mut remaining, &mut frame)? {
                         remaining.from = after.0;
                     }
@@ -160,13 +166,13 @@ impl Egress {
         let done = encode(packer, &Message::Done { request: want.request, more });
         match self.mesh.send(peer, lane, done) {
             Ok(()) => Ok(None),
-            // Nothing is left but to say so.
+            // All entries were sent. Requeue an empty range so that `Done` is retried.
             Err(SendError::QueueFull { .. }) => Ok(Some(Want { from: want.to, ..remaining })),
             Err(error) => Err(error.into()),
         }
     }
 
-    /// Sends a frame if there is room, and notes how far the answer got.
+    /// Sends `frame` and advances `remaining` past it. Returns `false` if the peer's queue is full.
     fn send(
         &self,
         packer: &mut Packer,
@@ -190,7 +196,7 @@ impl Egress {
     }
 }
 
-/// Entries of the next frame of an answer.
+/// The entries collected for the next frame of a response.
 #[derive(Default)]
 struct PendingFrame {
     entries: Vec<Entry>,
@@ -208,17 +214,18 @@ impl PendingFrame {
     }
 }
 
-/// Bytes that an entry takes in a frame before packing, about.
+/// Returns the approximate uncompressed size of an entry in a frame, in bytes.
 fn estimated_size(header: &EntryHeader) -> usize {
     header.changes_len as usize + 200
 }
 
-/// The lane of an answer. A backlog of urgent entries passes one of others, and nothing that was written just now.
+/// Returns the lane for a response. A backlog of urgent entries overtakes other backlogs, but never newly written
+/// urgent entries.
 fn lane_of(classes: WantClasses) -> Lane {
     if classes.is_urgent() { Lane::Routine } else { Lane::Bulk }
 }
 
-/// The entries in groups that fit a frame.
+/// Splits entries into groups that each fit in one frame.
 pub(super) fn frames_of(entries: &[Arc<CheckedEntry>]) -> Vec<&[Arc<CheckedEntry>]> {
     let mut groups = Vec::new();
     let mut from = 0;

@@ -1,20 +1,20 @@
-//! Whose frame is checked next: the peer's that has used the least of the checking thread's time.
+//! Fair queueing of received frames by CPU time: the peer that has used the least verification time is served next.
 //!
-//! A peer that sends much, or what takes long to check, thus delays only itself. Time that a peer did not use while it
-//! had nothing to check is not saved up.
+//! A peer that sends many frames, or expensive ones, therefore delays only itself. A peer does not accumulate credit
+//! while it is idle.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use vatra_model::NodeKey;
 
-/// Peers whose used time is remembered; there are fewer links.
+/// Maximum number of peers whose usage is tracked. This exceeds the maximum number of links.
 const PEERS_MAX: usize = 4 * vatra_model::limits::LINKS_MAX;
 
-/// What waits to be checked, by peer.
+/// Per-peer queues, scheduled by accumulated processing time.
 pub(crate) struct FairQueue<T> {
     peers: BTreeMap<NodeKey, Peer<T>>,
-    /// Time used by the peer whose turn was last, when it began.
+    /// Virtual time: the usage of the most recently served peer when its item was dequeued.
     virtual_time: Duration,
     len: usize,
 }
@@ -31,12 +31,12 @@ impl<T> Default for FairQueue<T> {
 }
 
 impl<T> FairQueue<T> {
-    /// Whether nothing waits.
+    /// Returns whether no item is queued.
     pub(crate) fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    /// Something of a peer waits.
+    /// Appends an item to a peer's queue.
     pub(crate) fn push(&mut self, peer: NodeKey, item: T) {
         if self.peers.len() >= PEERS_MAX {
             self.peers.retain(|_, peer| !peer.items.is_empty());
@@ -44,13 +44,14 @@ impl<T> FairQueue<T> {
         let now = self.virtual_time;
         let peer = self.peers.entry(peer).or_insert_with(|| Peer { used: now, items: VecDeque::new() });
         if peer.items.is_empty() {
+            // Advance a peer that was idle to the virtual time, so that it cannot bank credit.
             peer.used = peer.used.max(now);
         }
         peer.items.push_back(item);
         self.len += 1;
     }
 
-    /// Whoever is next, and what it has.
+    /// Removes and returns the next item of the peer with the lowest usage.
     pub(crate) fn next(&mut self) -> Option<(NodeKey, T)> {
         let waiting = self.peers.iter_mut().filter(|(_, peer)| !peer.items.is_empty());
         let (key, peer) = waiting.min_by_key(|(_, peer)| peer.used)?;
@@ -59,7 +60,7 @@ impl<T> FairQueue<T> {
         peer.items.pop_front().map(|item| (*key, item))
     }
 
-    /// A peer has used this much time.
+    /// Adds `time` to a peer's usage.
     pub(crate) fn charge(&mut self, peer: &NodeKey, time: Duration) {
         if let Some(peer) = self.peers.get_mut(peer) {
             peer.used += time;
@@ -74,7 +75,7 @@ mod tests {
     const FLOOD: NodeKey = NodeKey([1; 32]);
     const HONEST: NodeKey = NodeKey([2; 32]);
 
-    /// Takes the next item; a flood's takes long.
+    /// Dequeues and charges the next item. Items of the flooding peer are expensive.
     fn step(queue: &mut FairQueue<u32>) -> Option<u32> {
         let (peer, item) = queue.next()?;
         queue.charge(&peer, Duration::from_millis(if peer == FLOOD { 50 } else { 1 }));

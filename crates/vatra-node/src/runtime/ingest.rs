@@ -1,8 +1,10 @@
-//! Frames in: decompressed, decoded and checked off the driver's thread, then handed to it.
+//! Inbound frame processing: decompression, decoding and signature verification, outside the driver thread.
 //!
-//! Two threads, one for urgent lanes and one for bulk, so that an alert never waits for the checking of a
-//! backlog. On each, peers take turns by the time that they use, and in the driver's mailbox the origins of entries do.
-//! What does not check is counted, logged at most once a second per peer, and dropped.
+//! One thread handles the urgent lanes and another the bulk lanes, so that an alert never waits for a backlog to be
+//! verified. Each thread schedules peers fairly by CPU time, and the driver's mailbox then schedules entries fairly by
+//! origin.
+//!
+//! Invalid frames are counted and dropped, and are logged at most once per second per peer.
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -27,24 +29,24 @@ use crate::runtime::mailbox::{Mailbox, Source, Urgency, Weight};
 use crate::runtime::rate_limit::{OriginRate, PushRateLimiter};
 use crate::site::is_sibling;
 
-/// The trust in force, replaced as a whole when it changes.
+/// The current trust state, replaced atomically when it changes.
 pub(crate) type SharedTrust = Arc<RwLock<Arc<Trust>>>;
 
-/// Time between two log lines about one peer's refused frames.
+/// Minimum interval between log messages about rejected frames from one peer.
 const REJECTION_LOG_INTERVAL: Duration = Duration::from_secs(1);
-/// Changes after which further entries of a frame become an item of their own, so that a round stays short.
+/// Number of changes at which a frame's entries are split into another mailbox item, which keeps rounds short.
 const ITEM_CHANGES: usize = 256;
-/// What an edit weighs, counted in creates: its record is loaded, merged and saved.
+/// Cost of an edit relative to a create. An edit requires loading, merging and saving its record.
 const EDIT_WEIGHT: usize = 32;
-/// Time that checking may take for each entry of a frame; what takes longer is counted.
+/// Verification time per entry above which a frame counts as slow.
 const ENTRY_TIME_MAX: Duration = Duration::from_millis(50);
-/// Lanes whose logs are remembered before those of ended links are thrown away.
+/// Number of lanes with cached log descriptors at which those of closed links are evicted.
 const DESCRIPTOR_LANES_MAX: usize = 512;
-/// Answers of one link whose origin is remembered. Past that those of this link are forgotten, and their ends may
-/// overtake entries.
+/// Maximum number of responses per link whose origin is tracked. Beyond this, the link's records are cleared, and its
+/// `Done` messages may overtake their entries.
 const RESPONSES_MAX: usize = 512;
 
-/// One checking thread.
+/// State of one ingest thread.
 pub(crate) struct Ingest {
     pub(crate) mailbox: Arc<Mailbox<DriverInput>>,
     pub(crate) trust: SharedTrust,
@@ -54,9 +56,10 @@ pub(crate) struct Ingest {
     pub(crate) packer: Packer,
     pub(crate) descriptors: BTreeMap<(LinkId, Lane), ReceivedDescriptors>,
     pub(crate) last_logged: BTreeMap<NodeKey, Instant>,
-    /// Whose entries the answers under way brought last: their ends wait behind those.
+    /// For each response in progress, the origin of its latest entries. The response's `Done` is queued behind that
+    /// origin.
     pub(crate) response_origins: BTreeMap<(LinkId, u32), NodeKey>,
-    /// Who takes what other nodes of this site say, where that is checked.
+    /// The site and this node's certificate. Set only for the control lane, which carries site messages.
     pub(crate) site: Option<(Arc<Site>, NodeCertificate)>,
 }
 
@@ -84,7 +87,7 @@ impl Ingest {
         }
     }
 
-    /// Checks frames until the mesh or the driver stops.
+    /// Processes frames until the transport or the driver stops.
     pub(crate) fn run(mut self, mut frames: Frames) {
         let mut queue = FairQueue::default();
         loop {
@@ -92,7 +95,7 @@ impl Ingest {
                 let Some(frame) = frames.blocking_recv() else { return };
                 queue.push(frame.node, frame);
             }
-            // They keep counting against the mesh's budget, so that no more of them come than it allows.
+            // Queued frames still count against the transport's receive budget, which bounds this queue.
             while let Some(frame) = frames.try_recv() {
                 queue.push(frame.node, frame);
             }
@@ -109,7 +112,8 @@ impl Ingest {
         }
     }
 
-    /// Opens a frame: what it says, unless it was refused or says nothing new, and how much that weighs.
+    /// Decodes and verifies a frame, and returns the resulting mailbox items with their weights. The list is empty if
+    /// the frame was rejected or needs no processing by the core.
     pub(crate) fn check(&mut self, frame: Frame) -> Vec<(Weight, DriverInput)> {
         let (node, link, lane) = (frame.node, frame.link, frame.lane);
         let started = Instant::now();
@@ -130,8 +134,8 @@ impl Ingest {
         }
     }
 
-    /// A frame that makes this code panic is refused, and the thread goes on with the next. What was heard of logs
-    /// is added to one by one and stays whole.
+    /// Calls `open` and converts a panic into a rejection, so that the thread survives. The descriptor cache stays
+    /// consistent, because it is updated one descriptor at a time.
     fn open_guarded(
         &mut self,
         link: LinkId,
@@ -155,7 +159,8 @@ impl Ingest {
         message.check().map_err(|e| malformed(e.to_string()))?;
         let trust = self.trust.read().unwrap_or_else(std::sync::PoisonError::into_inner).clone();
         Ok(match message {
-            // On the control lane they would overtake everything and be checked on the runtime's thread.
+            // On the control lane, entries would overtake all other traffic and be verified on the async runtime's
+            // thread.
             Message::Entries(_) if lane == Lane::Control => {
                 return Err(Reject::Unexpected("entries on the control lane"));
             }
@@ -167,7 +172,7 @@ impl Ingest {
                 }
                 let descriptors = self.descriptors.entry((link, lane)).or_default();
                 let mut received = descriptors.verify(&trust, frame)?;
-                // What was not asked for: pushed, or given as nobody can ask for it.
+                // Rate-limit only entries that this node did not request: pushes and unsolicited transfers.
                 if received.request.is_none_or(|request| request == UNSOLICITED) {
                     let (before, now) = (received.entries.len(), Instant::now());
                     let (rate_limiter, mailbox, urgency) = (&mut self.rate_limiter, &self.mailbox, urgency_of(lane));
@@ -205,7 +210,8 @@ impl Ingest {
                 Vec::new()
             }
             message => {
-                // The end of an answer must not overtake its entries, which take turns with those of other origins.
+                // Queue `Done` under the origin of the response's last entries, so that fair scheduling cannot move it
+                // ahead of them.
                 let origin = match message {
                     Message::Done { request, .. } => self.response_origins.remove(&(link, request)),
                     _ => None,
@@ -242,17 +248,19 @@ fn entries_in(input: &Input) -> usize {
     }
 }
 
-/// Entries of one origin that go to the driver together, and what they weigh.
+/// Entries of one origin that form a single mailbox item, and their weight.
 type OriginBatch = (Weight, Vec<Arc<CheckedEntry>>);
 
-/// What each change of a fetched entry weighs, judged by the first. After a cut hundreds of edits come at once, and a local
-/// alert would wait for all of them if they made one round. Sealed edits cannot be told from creates here.
+/// Estimates the cost of each change in a fetched entry from its first change.
+///
+/// Hundreds of edits can arrive at once after a partition, and a local alert would wait for all of them if they fell
+/// into one round. Sealed edits cannot be distinguished from creates here.
 fn change_weight(entry: &CheckedEntry) -> usize {
     let first = entry.entry().changes.first().and_then(|slot| slot.bytes());
     if matches!(first.map(Change::decode), Some(Ok(Change::Edit(_)))) { EDIT_WEIGHT } else { 1 }
 }
 
-/// Items for the driver: entries of each origin by themselves, in order, with what is known of their logs.
+/// Groups entries by origin into mailbox items, preserving their order and attaching their log descriptors.
 fn items_of(
     node: NodeKey,
     descriptors: &ReceivedDescriptors,
@@ -273,7 +281,7 @@ fn items_of(
         of_item.push(entry);
     }
     if by_origin.is_empty() {
-        // An answer may say that there is nothing.
+        // An empty response must still reach the replica.
         by_origin.insert(node, vec![fresh(node)]);
     }
     let input = |(weight, entries): OriginBatch| {

@@ -1,4 +1,5 @@
-//! News of links and control frames, in order: a link's hello must not overtake the news that it is up.
+//! Forwarding of link events and control frames to the driver. A single task handles both, so that a link's hello
+//! cannot overtake its link-up event.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -15,12 +16,12 @@ use crate::runtime::ingest::Ingest;
 use crate::runtime::links::{Disconnect, Links};
 use crate::runtime::mailbox::{Mailbox, Source, Urgency, Weight};
 
-/// Time between reports of round trips to the core.
+/// Interval between round-trip time reports to the core.
 const RTT_REPORT_INTERVAL: Duration = Duration::from_secs(1);
-/// Time between tries to hand something to a driver that is behind.
+/// Delay between attempts to post to a full mailbox.
 const RETRY_DELAY: Duration = Duration::from_millis(1);
 
-/// Hands link news and control frames to the driver until the mesh stops.
+/// Forwards link events and control frames to the driver until the transport stops.
 pub(crate) async fn run(
     mut link_events: LinkEvents,
     mut control: Frames,
@@ -76,7 +77,8 @@ async fn handle_control(frame: Frame, ingest: &mut Ingest, mailbox: &Mailbox<Dri
     }
 }
 
-/// Waits for room without holding a thread. All news of one peer is of one source, so that it stays in order.
+/// Posts an item, waiting asynchronously for capacity. All items of one peer use the same source, which keeps them in
+/// order.
 async fn post(mailbox: &Mailbox<DriverInput>, node: NodeKey, item: DriverInput) {
     let mut item = item;
     while let Err(back) = mailbox.try_post(Urgency::Control, Weight::small(Source::of(node)), item) {
@@ -88,7 +90,7 @@ async fn post(mailbox: &Mailbox<DriverInput>, node: NodeKey, item: DriverInput) 
     }
 }
 
-/// Reports to the core what the links tell: round trips, and where this node is seen.
+/// Periodically reports link round-trip times to the core, and the addresses at which peers observe this node.
 pub(crate) async fn report_links(mesh: Mesh, mailbox: Arc<Mailbox<DriverInput>>) {
     let mut ticks = tokio::time::interval(RTT_REPORT_INTERVAL);
     let mut reported = Vec::new();
@@ -96,7 +98,8 @@ pub(crate) async fn report_links(mesh: Mesh, mailbox: Arc<Mailbox<DriverInput>>)
         ticks.tick().await;
         let links = mesh.links();
         let seen_at = by_frequency(links.iter().filter_map(|link| link.seen_at));
-        // Without links nobody would hear of it, and the last ones are the best guess.
+        // Keep the last addresses while there are no links. They remain the best guess, and no peer would receive an
+        // update.
         if !seen_at.is_empty() && seen_at != reported {
             reported.clone_from(&seen_at);
             post(&mailbox, mesh.node(), DriverInput::Replica(Input::Addresses(seen_at))).await;
@@ -111,7 +114,7 @@ pub(crate) async fn report_links(mesh: Mesh, mailbox: Arc<Mailbox<DriverInput>>)
     }
 }
 
-/// Each address once, those first that most peers name.
+/// Returns the distinct addresses, most frequently reported first.
 fn by_frequency(addresses: impl Iterator<Item = SocketAddr>) -> Vec<SocketAddr> {
     let mut counts: BTreeMap<SocketAddr, usize> = BTreeMap::new();
     addresses.for_each(|address| *counts.entry(address).or_default() += 1);

@@ -1,4 +1,5 @@
-//! What each live link's lanes were told, shared by those who send on them.
+//! Per-link sender state shared between threads: the log descriptors sent on each lane, and the reasons why links
+//! closed.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -13,24 +14,26 @@ use vatra_transport::{Lane, LinkId, Mesh, SendError};
 
 use vatra_projection::origins::Origins;
 
-/// Live links as senders see them. The lock of one lane is held while a frame is queued, so that what a frame
-/// presumes told was queued before it.
+/// Registry of live links.
+///
+/// A lane's lock is held while a frame is queued. A frame that omits a descriptor is therefore always queued after the
+/// frame that carried it.
 #[derive(Default)]
 pub(crate) struct Links {
     links: Mutex<BTreeMap<NodeKey, Arc<LinkLanes>>>,
     disconnects: Mutex<BTreeMap<NodeKey, Disconnect>>,
-    /// What nodes said that refuse to link with this one, until they do.
+    /// Reasons that other nodes gave for rejecting this node. An entry is removed when a link to that node comes up.
     rejected_by: Mutex<BTreeMap<NodeKey, Disconnect>>,
 }
 
-/// When and why the last link to a node ended.
+/// The time and reason of a link's closure or rejection.
 #[derive(Clone, Debug)]
 pub(crate) struct Disconnect {
     pub(crate) at: WallMs,
     pub(crate) reason: String,
 }
 
-/// Nodes whose last link's end is remembered.
+/// Maximum number of nodes whose last disconnect is recorded.
 const DISCONNECTS_MAX: usize = 1024;
 
 struct LinkLanes {
@@ -38,12 +41,12 @@ struct LinkLanes {
     sent_descriptors: [Mutex<SentDescriptors>; Lane::COUNT],
 }
 
-/// What sending entries takes.
+/// The resources needed to encode and send entries.
 pub(crate) struct Sender<'a> {
     pub(crate) mesh: &'a Mesh,
     pub(crate) packer: &'a mut Packer,
     pub(crate) origins: &'a Origins,
-    /// Bytes count more than time: answers to requests, which come in bulk.
+    /// Whether to favour compression ratio over speed. Used for catch-up responses, which are large.
     pub(crate) compress_harder: bool,
 }
 
@@ -54,7 +57,7 @@ impl Sender<'_> {
     }
 }
 
-/// A frame of entries as it was last encoded, to be sent again where the other end was told the same.
+/// The most recently encoded frame, reused for peers that need the same descriptors.
 pub(crate) struct EncodedFrame {
     frame: EntriesFrame,
     bytes: Bytes,
@@ -68,17 +71,17 @@ impl Links {
         lock(&self.rejected_by).remove(&node);
     }
 
-    /// Whether the link is the present one of its node.
+    /// Returns whether `link` is the current link of its node.
     pub(crate) fn is_live(&self, link: LinkId) -> bool {
         lock(&self.links).values().any(|lanes| lanes.link == link)
     }
 
-    /// Whether there is a link to a node.
+    /// Returns whether there is a link to `node`.
     pub(crate) fn is_linked(&self, node: &NodeKey) -> bool {
         lock(&self.links).contains_key(node)
     }
 
-    /// Remembers why a link ended.
+    /// Records why a link closed.
     pub(crate) fn record_disconnect(&self, node: NodeKey, disconnect: Disconnect) {
         let mut all = lock(&self.disconnects);
         if all.len() < DISCONNECTS_MAX || all.contains_key(&node) {
@@ -86,7 +89,7 @@ impl Links {
         }
     }
 
-    /// Remembers why no link to a node comes about. When the last one ended is kept.
+    /// Records why a connection with an unlinked node was rejected. The time of an earlier disconnect is preserved.
     pub(crate) fn record_rejection(&self, node: NodeKey, rejection: Disconnect) {
         if lock(&self.links).contains_key(&node) {
             return;
@@ -99,7 +102,7 @@ impl Links {
         }
     }
 
-    /// Remembers why a node refuses to link with this one.
+    /// Records why `node` rejected this node.
     pub(crate) fn record_rejected_by(&self, node: NodeKey, rejection: Disconnect) {
         let mut all = lock(&self.rejected_by);
         if all.len() < DISCONNECTS_MAX || all.contains_key(&node) {
@@ -107,12 +110,12 @@ impl Links {
         }
     }
 
-    /// What a node said that refuses to link with this one.
+    /// Returns the reason that `node` gave for rejecting this node.
     pub(crate) fn rejected_by(&self, node: &NodeKey) -> Option<Disconnect> {
         lock(&self.rejected_by).get(node).cloned()
     }
 
-    /// How the last link to a node ended, if one did since the start.
+    /// Returns the last disconnect from `node` since startup, if any.
     pub(crate) fn last_disconnect(&self, node: &NodeKey) -> Option<Disconnect> {
         lock(&self.disconnects).get(node).cloned()
     }
@@ -124,7 +127,8 @@ impl Links {
         }
     }
 
-    /// Queues entries for a peer on a lane. `last` may hold the frame as another peer got it.
+    /// Queues entries for a peer on a lane. `last` caches the encoded frame when the same entries are sent to several
+    /// peers.
     pub(crate) fn send_entries(
         &self,
         sender: &mut Sender<'_>,
@@ -142,13 +146,14 @@ impl Links {
             None => sender.encode(&Message::Entries(frame.clone())),
         };
         sender.mesh.send(peer, lane, bytes.clone())?;
+        // Mark the descriptors as sent only after the frame was queued, so that a dropped frame does not lose them.
         descriptors.mark_sent(&frame);
         *last = Some(EncodedFrame { frame, bytes });
         Ok(())
     }
 }
 
-/// A message as a frame.
+/// Encodes and compresses a message into a frame.
 pub(crate) fn encode(packer: &mut Packer, message: &Message) -> Bytes {
     Bytes::from(packer.pack(&codec::encode(message)))
 }

@@ -1,4 +1,5 @@
-//! The driver's mailbox: bounded queues by urgency, in each of which sources take turns, read by one thread.
+//! The driver's mailbox: a bounded multi-producer, single-consumer priority queue, with round-robin scheduling between
+//! sources within each priority.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
@@ -6,66 +7,67 @@ use std::time::{Duration, Instant};
 
 use vatra_model::NodeKey;
 
-/// Which queue an item waits in; a lower one is read first.
+/// Priority of a mailbox item. Lower values are received first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Urgency {
-    /// Links, hellos, beacons, requests, questions.
+    /// Link events, hellos, beacons, requests and queries.
     Control = 0,
     /// Entries and local changes of class `flash` and `priority`.
     Urgent = 1,
-    /// Local changes of other classes.
+    /// Local changes of the other classes.
     Local = 2,
-    /// Everything else: entries of other classes, catch-up, and what this node imports in bulk.
+    /// All other work: entries of the other classes, catch-up and bulk imports.
     Bulk = 3,
 }
 
 const QUEUES: usize = 4;
-/// Items that one queue holds; senders wait for room.
+/// Maximum number of items per queue. Blocking senders wait for capacity.
 const QUEUE_ITEMS_MAX: usize = 4096;
-/// Bytes that one queue holds, not counting the first item.
+/// Maximum number of bytes per queue. An empty queue accepts one item of any size.
 const QUEUE_BYTES_MAX: usize = 8 << 20;
-/// Groups of imports that wait, beside those: many times what the API lets callers have under way.
+/// Maximum number of queued import groups, in addition to the limits above. This far exceeds the number that the API
+/// allows in flight.
 const IMPORT_ITEMS_MAX: usize = 512;
 
-/// Whose an item is. Sources take turns, so that what one of them sends delays only itself.
+/// The party to which an item is attributed. Sources are served round-robin, so a busy source delays only itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Source(NodeKey);
 
 impl Source {
-    /// This node's own callers.
+    /// This node's local clients.
     pub(crate) const LOCAL: Source = Source(NodeKey([0; 32]));
 
-    /// Groups of alerts that this node's callers import. They have room of their own.
+    /// Groups of alerts that local clients import. They have separate capacity.
     pub(crate) const IMPORTS: Source = Source(NodeKey([0xff; 32]));
 
-    /// A peer, or the origin of entries.
+    /// Returns the source for a peer or for the origin of entries.
     pub(crate) fn of(node: NodeKey) -> Source {
         Source(node)
     }
 }
 
-/// What an item costs.
+/// The scheduling cost of an item.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Weight {
-    /// Changes that it brings; one round takes a bounded number.
+    /// Number of changes in the item, counted against the limit of a round.
     pub(crate) changes: usize,
-    /// Bytes that it holds while it waits.
+    /// Memory that the item occupies while it is queued.
     pub(crate) bytes: usize,
-    /// Who has to answer for it.
+    /// The source that is charged for the item.
     pub(crate) source: Source,
 }
 
 impl Weight {
-    /// Of what brings no changes and holds next to nothing.
+    /// The weight of a local item of negligible size.
     pub(crate) const SMALL: Weight = Weight::small(Source::LOCAL);
 
-    /// The same of some source.
+    /// Returns the weight of an item of negligible size from `source`.
     pub(crate) const fn small(source: Source) -> Weight {
         Weight { changes: 1, bytes: 0, source }
     }
 }
 
-/// Items on their way to one thread. Queues are bounded in items and bytes; one round takes a bounded number of
+/// A priority queue with a single consumer. Each queue is bounded in items and bytes, and each receive is bounded in
 /// changes.
 pub(crate) struct Mailbox<T> {
     state: Mutex<State<T>>,
@@ -76,18 +78,18 @@ pub(crate) struct Mailbox<T> {
 struct State<T> {
     queues: [Queue<T>; QUEUES],
     is_closed: bool,
-    /// Senders that wait for room: waking nobody costs a system call too.
+    /// Number of senders that are waiting for capacity. Tracking this avoids a system call when there are none.
     senders: usize,
-    /// The reader waits, and nobody has woken it yet.
+    /// Whether the consumer is waiting and has not been notified yet.
     is_reader_asleep: bool,
 }
 
-/// What waits with one urgency.
+/// The items of one urgency.
 struct Queue<T> {
     sources: BTreeMap<Source, SourceQueue<T>>,
-    /// Sources of which something waits; the first is next.
+    /// Round-robin order of the sources that have queued items.
     turns: VecDeque<Source>,
-    /// Imports have left their last turn to others.
+    /// Whether imports skipped their last turn.
     have_imports_yielded: bool,
     items: usize,
     bytes: usize,
@@ -117,7 +119,8 @@ impl<T> Queue<T> {
     }
 
     fn pop(&mut self) -> Option<(Weight, T)> {
-        // Imports take every other turn. Their callers wait, while pushes keep coming and would have to be dropped.
+        // Imports skip every second turn. Their clients can wait, whereas pushes keep arriving and would have to be
+        // dropped.
         if self.turns.front() == Some(&Source::IMPORTS) {
             self.have_imports_yielded = !self.have_imports_yielded;
             self.turns.rotate_left(usize::from(self.have_imports_yielded));
@@ -157,7 +160,8 @@ impl<T> Default for Mailbox<T> {
 }
 
 impl<T> Mailbox<T> {
-    /// Puts an item in, waiting for room; `false` once the mailbox is closed. Not for async code.
+    /// Enqueues an item, blocking until there is capacity. Returns `false` if the mailbox is closed. Must not be called
+    /// from async code.
     pub(crate) fn post(&self, urgency: Urgency, weight: Weight, item: T) -> bool {
         let mut state = self.lock();
         while !state.has_capacity(urgency, weight) && !state.is_closed {
@@ -168,7 +172,7 @@ impl<T> Mailbox<T> {
         self.enqueue(state, urgency, weight, item)
     }
 
-    /// Puts an item in if there is room, else gives it back.
+    /// Enqueues an item without blocking. Returns the item if the queue is full or the mailbox is closed.
     pub(crate) fn try_post(&self, urgency: Urgency, weight: Weight, item: T) -> Result<(), T> {
         let state = self.lock();
         if state.is_closed || !state.has_capacity(urgency, weight) {
@@ -191,8 +195,9 @@ impl<T> Mailbox<T> {
         true
     }
 
-    /// Takes items, most urgent first, up to a number of changes (at least one item), waiting until `deadline` for the
-    /// first. Appends them to `items`; `false` once the mailbox is closed and empty.
+    /// Appends queued items to `items`, most urgent first, until they total at least `changes_max` changes.
+    ///
+    /// Waits until `deadline` for the first item. Returns `false` once the mailbox is closed and empty.
     pub(crate) fn receive(&self, deadline: Instant, changes_max: usize, items: &mut Vec<T>) -> bool {
         let mut state = self.lock();
         while state.is_empty() && !state.is_closed {
@@ -223,26 +228,28 @@ impl<T> Mailbox<T> {
         true
     }
 
-    /// Refuses further items; those inside are still taken.
+    /// Closes the mailbox to new items. Queued items can still be received.
     pub(crate) fn close(&self) {
         self.lock().is_closed = true;
         self.not_empty.notify_all();
         self.not_full.notify_all();
     }
 
-    /// Whether no more items are taken in.
+    /// Returns whether the mailbox is closed.
     pub(crate) fn is_closed(&self) -> bool {
         self.lock().is_closed
     }
 
-    /// How many items wait.
+    /// Returns the number of queued items.
     pub(crate) fn len(&self) -> usize {
         self.lock().queues.iter().map(|queue| queue.items).sum()
     }
 
-    /// Whether a source has as much waiting as there is still free: what it pushes is then left to catch-up. One alone
-    /// gets half of a queue, two get a third each, and there is always room for one more (dynamic thresholds after
-    /// Choudhury and Hahne, 1998).
+    /// Returns whether `source` occupies at least as much of the queue as is still free. Its pushes are then dropped
+    /// and left to catch-up.
+    ///
+    /// A single source can fill half of a queue and two can fill a third each, so there is always capacity for another
+    /// (dynamic thresholds, Choudhury and Hahne, 1998).
     pub(crate) fn is_crowded_by(&self, urgency: Urgency, source: Source) -> bool {
         self.lock().queues[urgency as usize].is_crowded_by(source)
     }
@@ -256,7 +263,7 @@ impl<T> State<T> {
     fn has_capacity(&self, urgency: Urgency, weight: Weight) -> bool {
         let queue = &self.queues[urgency as usize];
         if weight.source == Source::IMPORTS {
-            // Catch-up fills the queue to its end, and an import must not be refused for that.
+            // Catch-up can fill the queue completely, which must not cause an import to be rejected.
             return queue.sources.get(&weight.source).is_none_or(|imports| imports.items.len() < IMPORT_ITEMS_MAX);
         }
         queue.items == 0 || (queue.items < QUEUE_ITEMS_MAX && queue.bytes + weight.bytes <= QUEUE_BYTES_MAX)

@@ -1,5 +1,7 @@
-//! With whom this node links and where it looks for them: what the charter and the nodes themselves say, or only what its
-//! operator lists. And who is kept away for a while.
+//! Peer selection: decides which nodes may connect, which addresses are dialled, and which peers are temporarily
+//! banned.
+//!
+//! Peers come either from the charter and the nodes' own announcements, or only from the operator's list.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -11,11 +13,11 @@ use vatra_transport::{Admission, PeerAddress};
 
 use crate::config::{PeerConfig, PeerSource};
 
-/// Whom the operator wants to be linked with.
+/// The operator's peer configuration.
 #[derive(Clone, Debug)]
 pub(crate) struct PeerPolicy {
     source: PeerSource,
-    /// With the member of each.
+    /// The explicitly listed peers, each with its member.
     listed: Vec<(MemberCode, PeerAddress)>,
 }
 
@@ -31,8 +33,10 @@ impl PeerPolicy {
         PeerPolicy { source, listed: listed.collect() }
     }
 
-    /// Who may link. Whoever shows a certificate that the charter admits may; that comes with its first message, so keys
-    /// that are not known yet are let in for a while.
+    /// Returns the transport's admission rules.
+    ///
+    /// If peers come from the charter, any node with a certificate that the charter admits may connect. The certificate
+    /// arrives in the first message, so unknown keys are admitted provisionally.
     pub(crate) fn admission(&self, trust: &Trust, own: NodeKey, banned: BTreeSet<NodeKey>) -> Admission {
         let admits_others = self.source == PeerSource::Charter;
         let listed = self.listed.iter().filter_map(|(member, peer)| Some((*member, peer.node?)));
@@ -42,9 +46,11 @@ impl PeerPolicy {
         Admission { allowed: allowed.collect(), denied: banned, admits_others }
     }
 
-    /// Where to look for whom: listed peers first, then where nodes say they are, then the addresses of the charter, at
-    /// which somebody of a member answers. In a mesh of many nodes that is not everybody: others than [`neighbours`] are
-    /// dialled only if they are not reached through these, for which a node that has just started gives them some time.
+    /// Returns the peer addresses in order of preference: listed peers, addresses that nodes have announced, and the
+    /// member addresses in the charter.
+    ///
+    /// In a large mesh, nodes other than this node's [`neighbours`] are dialled only if they are not reachable through
+    /// the mesh, and not while `is_starting` is set.
     pub(crate) fn peers<'a>(
         &self,
         trust: &Trust,
@@ -78,12 +84,14 @@ impl PeerPolicy {
     }
 }
 
-/// Nodes up to which everybody dials everybody: alerts take the direct way then.
+/// Maximum number of nodes for a full mesh, in which every node dials every other and alerts take one hop.
 const FULL_MESH_NODES_MAX: usize = 16;
 
-/// Nodes with which this one keeps links: all in a small mesh, else those of its own member and its [`neighbours`].
+/// Returns the nodes to keep links to: all nodes in a small mesh, otherwise this member's other nodes and this node's
+/// [`neighbours`].
 pub(crate) fn desired_peers(trust: &Trust, own: NodeKey) -> BTreeSet<NodeKey> {
-    // By member first: so the neighbours of nodes are those of their members, at whose addresses a start begins.
+    // Sort by member first, so that node neighbours match the member neighbours whose charter addresses are dialled at
+    // startup.
     let nodes: BTreeSet<(MemberCode, NodeKey)> = trust.nodes().map(|node| (node.member, node.key)).collect();
     let others = |nodes: BTreeSet<(MemberCode, NodeKey)>| {
         nodes.into_iter().map(|(_, key)| key).filter(|key| *key != own).collect()
@@ -93,9 +101,11 @@ pub(crate) fn desired_peers(trust: &Trust, own: NodeKey) -> BTreeSet<NodeKey> {
     others(siblings.chain(neighbours((member, own), &nodes)).collect())
 }
 
-/// Whom a node dials in a mesh of many: in their order the next one, and those 2, 4, 8 and so on places further on.
-/// All choose alike without asking each other; every node has links to at least twice as many others as it dials of them,
-/// and 60 nodes are 3 links apart at most.
+/// Returns the nodes to dial in a large mesh: those at distances 1, 2, 4, 8 and so on along the sorted ring, as in a
+/// Chord finger table.
+///
+/// Every node computes the same topology without coordination. Incoming links roughly double each node's degree, and 60
+/// nodes are at most 3 hops apart.
 fn neighbours<T: Copy + Ord>(own: T, nodes: &BTreeSet<T>) -> BTreeSet<T> {
     let nodes: Vec<&T> = nodes.iter().collect();
     let Some(index) = nodes.iter().position(|node| **node == own) else { return BTreeSet::new() };
@@ -104,7 +114,7 @@ fn neighbours<T: Copy + Ord>(own: T, nodes: &BTreeSet<T>) -> BTreeSet<T> {
     distances.map(|distance| *nodes[(index + distance) % nodes.len()]).collect()
 }
 
-/// Peers that are kept away for a while.
+/// Temporary bans of peers.
 #[derive(Debug, Default)]
 pub(crate) struct Bans(BTreeMap<NodeKey, Ban>);
 
@@ -116,12 +126,12 @@ struct Ban {
 }
 
 impl Bans {
-    /// Keeps a peer away between two times. Until the first, what it is told may still reach it.
+    /// Bans a peer between `from` and `until`. Messages that are sent before `from` can still reach it.
     pub(crate) fn add(&mut self, node: NodeKey, from: Instant, until: Instant) {
         self.0.insert(node, Ban { from, until, is_active: false });
     }
 
-    /// Whether a ban began or ended since the last call.
+    /// Activates and expires bans as of `now`. Returns whether anything changed.
     pub(crate) fn update(&mut self, now: Instant) -> bool {
         let before = self.0.len();
         self.0.retain(|_, ban| ban.until > now);
@@ -133,7 +143,7 @@ impl Bans {
         has_changed
     }
 
-    /// Who is kept away now.
+    /// Returns the peers that are currently banned.
     pub(crate) fn active(&self) -> BTreeSet<NodeKey> {
         self.0.iter().filter(|(_, ban)| ban.is_active).map(|(node, _)| *node).collect()
     }

@@ -1,7 +1,8 @@
-//! How many pushed entries of each origin are taken in from each peer: what exceeds it is left to catch-up, which goes
-//! by class and byte budget, so that a flood of one origin never keeps the pushes of others waiting. Nothing is refused
-//! by it. Each peer has allowances of its own, so that one that pushes what an origin wrote long ago, again and again,
-//! uses up nothing of what others push of it.
+//! Token-bucket rate limiting of pushed entries, per peer and origin.
+//!
+//! Entries over the limit are dropped, not rejected. Catch-up delivers them later by class and byte budget, so a flood
+//! from one origin never delays the pushes of others. Each peer has its own buckets, so a peer that replays an origin's
+//! old entries cannot exhaust the rate limit for that origin's entries from other peers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,22 +12,23 @@ use std::time::{Duration, Instant};
 use vatra_model::NodeKey;
 use vatra_model::limits::LINKS_MAX;
 
-/// Changes that count as one entry: an entry of many changes is no cheaper for being one.
+/// Number of changes that cost one token, so that packing changes into a large entry does not evade the limit.
 const CHANGES_PER_TOKEN: usize = 16;
-/// An origin may save up this long, so that what counts is what it sustains: an import is no flood.
+/// Bucket capacity, expressed as time at the configured rate. This allows bursts such as imports while limiting the
+/// sustained rate.
 const BURST_WINDOW: Duration = Duration::from_secs(60);
-/// Origins of one peer that are remembered; those that have saved up everything are forgotten first.
+/// Maximum number of buckets per peer. Full buckets are evicted when the limit is reached.
 const ORIGINS_MAX: usize = 512;
-/// The same over all peers, those of links that are gone included.
+/// Maximum number of buckets across all peers, including disconnected ones.
 const BUCKETS_MAX: usize = LINKS_MAX * ORIGINS_MAX;
 
-/// Entries per second that each origin may have pushed; it may change while the node runs.
+/// The limit on pushed entries per second and origin. It is shared so that a reload can change it.
 pub(crate) type OriginRate = Arc<AtomicU32>;
 
-/// The allowances of all origins.
+/// Rate limiter for pushed entries.
 pub(crate) struct PushRateLimiter {
     per_second: OriginRate,
-    /// By peer and origin.
+    /// Token buckets, keyed by peer and origin.
     buckets: BTreeMap<(NodeKey, NodeKey), Bucket>,
 }
 
@@ -40,7 +42,8 @@ impl PushRateLimiter {
         PushRateLimiter { per_second, buckets: BTreeMap::new() }
     }
 
-    /// Whether one more entry of an origin, with so many changes, that a peer pushed is taken in.
+    /// Returns whether to accept an entry with `changes` changes that `peer` pushed for `origin`, and charges the
+    /// bucket if so.
     pub(crate) fn admits(&mut self, (peer, origin): (NodeKey, NodeKey), changes: usize, now: Instant) -> bool {
         let cost = u32::try_from(changes.div_ceil(CHANGES_PER_TOKEN)).map_or(f64::MAX, f64::from).max(1.0);
         let rate = f64::from(self.per_second.load(Ordering::Relaxed));
@@ -61,7 +64,7 @@ impl PushRateLimiter {
         }
         let bucket = self.buckets.entry((peer, origin)).or_insert(Bucket { tokens: capacity, at: now });
         *bucket = Bucket { tokens: refilled(bucket), at: now };
-        // What is there may be overdrawn once, or a large entry would never fit a small allowance.
+        // Allow the balance to go negative once, or a large entry could never fit in a small bucket.
         if bucket.tokens < 1.0 {
             return false;
         }

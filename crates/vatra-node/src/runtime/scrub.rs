@@ -1,8 +1,10 @@
-//! Looking through the whole store now and then for rows that the disk no longer gives back as they were written.
+//! Background scrubbing and compaction of the store.
 //!
-//! Damage that nobody reads would be found when the last whole copy elsewhere is gone. The first look begins at the
-//! start. What is found is counted in the status, and the driver has damaged entries fetched again. All else follows from
-//! entries: if any of that is damaged, the node makes its store anew.
+//! The scrub periodically reads every row to detect silent corruption. Without it, corruption in rarely read data might
+//! be found only after the last intact replica is gone. The first pass begins shortly after startup.
+//!
+//! Corrupt rows are counted in the node status, and the driver fetches corrupt entries again from peers. All other rows
+//! are derived from entries, so the node rebuilds its store if one of those is corrupt.
 
 use std::path::Path;
 use std::sync::{Condvar, Mutex, PoisonError};
@@ -11,21 +13,21 @@ use std::time::{Duration, Instant};
 use vatra_projection::rows::garbage;
 use vatra_store::{PageLimits, Reader, Space};
 
-/// Rows and bytes that are looked at in one go.
+/// Limits for one batch of the scrub.
 const BATCH: PageLimits = PageLimits { rows_max: 2048, bytes_max: 2 << 20 };
-/// After each portion it rests so many times as long as that took, so that it takes a fifth of one processor.
+/// Pause after each batch, as a multiple of the batch's duration. This limits the scrub to one fifth of a CPU.
 const PAUSE_FACTOR: u32 = 4;
-/// Time between the ends of one look through the store and the begin of the next.
+/// Interval between the end of one pass and the start of the next.
 const PASS_INTERVAL: Duration = Duration::from_secs(6 * 3600);
-/// Time from the start to the first look.
+/// Delay between startup and the first pass.
 const FIRST_PASS_DELAY: Duration = Duration::from_secs(2);
 
-/// Time between two looks whether the store is to be compacted.
+/// Interval between checks of whether the store needs compaction.
 const COMPACT_CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// After compacting it rests so many times as long as that took, however much is erased meanwhile.
+/// Pause after a compaction, as a multiple of its duration. It applies regardless of further erasures.
 const COMPACT_PAUSE_FACTOR: u32 = 20;
 
-/// Tells the thread that looks to end.
+/// The scrub and compaction loops, with their shutdown signal.
 #[derive(Debug, Default)]
 pub(crate) struct Scrub {
     is_closed: Mutex<bool>,
@@ -33,9 +35,9 @@ pub(crate) struct Scrub {
 }
 
 impl Scrub {
-    /// Looks until closed.
+    /// Scrubs the store periodically until `close` is called.
     pub(crate) fn run(&self, reader: &Reader) {
-        // The first rounds after a start need the disk more.
+        // Leave the disk to the first rounds after startup.
         self.sleep(FIRST_PASS_DELAY);
         while !self.is_closed() {
             let started = Instant::now();
@@ -45,12 +47,13 @@ impl Scrub {
         }
     }
 
-    /// Compacts the store in a directory after an erasure, and when a fifth of it was pruned; until closed.
+    /// Compacts the store in `dir` after an erasure, or once a fifth of it has been pruned. Runs until `close` is
+    /// called.
     pub(crate) fn run_compaction(&self, reader: &Reader, dir: &Path) {
         let (mut pause, mut before) = (COMPACT_CHECK_INTERVAL, 0);
         while !self.sleep(pause) {
             let dropped = garbage(reader).unwrap_or(0);
-            // Not in the middle of pruning.
+            // Wait until the count is stable, so that compaction does not start in the middle of pruning.
             let is_due =
                 dropped > 0 && dropped == before && reader.counts().is_ok_and(|counts| dropped > counts.changes / 4);
             (pause, before) = (COMPACT_CHECK_INTERVAL, dropped);
@@ -73,7 +76,7 @@ impl Scrub {
         }
     }
 
-    /// Looks through all spaces; how many rows there were, and damaged ones among them. `None` if it was closed.
+    /// Scrubs all key spaces. Returns the total and corrupt row counts, or `None` if the scrub was closed.
     fn pass(&self, reader: &Reader) -> Option<(u64, u64)> {
         let (mut rows, mut corrupt) = (0, 0);
         for space in Space::ALL {
@@ -83,7 +86,7 @@ impl Scrub {
                 let batch = match reader.scrub(space, after.as_deref(), BATCH) {
                     Ok(batch) => batch,
                     Err(error) => {
-                        // Reading there again at once would only close and open the store again.
+                        // Skip the rest of this space. An immediate retry would only make the store reopen again.
                         tracing::error!(%space, %error, "failed to read part of the store during scrub");
                         break;
                     }
@@ -105,7 +108,7 @@ impl Scrub {
         Some((rows, corrupt))
     }
 
-    /// Waits; `true` if it was closed meanwhile.
+    /// Sleeps for `time`, or until the scrub is closed. Returns `true` if it is closed.
     fn sleep(&self, time: Duration) -> bool {
         let closed = self.is_closed.lock().unwrap_or_else(PoisonError::into_inner);
         let waited = self.closed.wait_timeout_while(closed, time, |is_closed| !*is_closed);
@@ -116,7 +119,7 @@ impl Scrub {
         *self.is_closed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Ends the look under way and all further ones.
+    /// Stops the current pass and all future ones.
     pub(crate) fn close(&self) {
         *self.is_closed.lock().unwrap_or_else(PoisonError::into_inner) = true;
         self.closed.notify_all();

@@ -1,4 +1,5 @@
-//! Requests that wait for an answer: fair between peers, bounded for each, one at a time for each.
+//! Queue of catch-up requests from peers. Peers are served round-robin, each with a bounded queue and one request in
+//! progress at a time.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
@@ -8,12 +9,12 @@ use vatra_model::NodeKey;
 
 use crate::core::Request;
 
-/// Requests of one peer under way or waiting here; more are refused.
+/// Maximum number of queued requests per peer.
 const REQUESTS_PER_PEER_MAX: usize = 8;
-/// How long a peer whose queue is full is left before its answer goes on.
+/// Delay before a response continues after the peer's send queue was full.
 const BACKPRESSURE_DELAY: Duration = Duration::from_millis(5);
 
-/// The waiting requests of all peers.
+/// The pending catch-up requests of all peers.
 #[derive(Default)]
 pub(crate) struct ServeQueue {
     state: Mutex<State>,
@@ -23,18 +24,18 @@ pub(crate) struct ServeQueue {
 #[derive(Default)]
 struct State {
     queued: BTreeMap<NodeKey, VecDeque<Request>>,
-    /// Peers with an answer under way, so that answers keep their order.
+    /// Peers with a response in progress. Serving one request per peer at a time keeps its responses in order.
     busy: BTreeSet<NodeKey>,
-    /// Busy peers whose link was lost since: what is left of their answers is nobody's any more.
+    /// Busy peers whose link has been lost. The remainder of their response is discarded.
     stale: BTreeSet<NodeKey>,
-    /// Peers without room for more at present.
+    /// Peers whose send queue was full, with the time at which to resume.
     paused: BTreeMap<NodeKey, Instant>,
     last: Option<NodeKey>,
     is_closed: bool,
 }
 
 impl ServeQueue {
-    /// Takes a request; `false` if the peer has too many waiting. Urgent ones go first.
+    /// Queues a request in order of urgency. Returns `false` if the peer's queue is full.
     pub(crate) fn push(&self, peer: NodeKey, request: Request) -> bool {
         let mut state = self.lock();
         let queue = state.queued.entry(peer).or_default();
@@ -48,7 +49,7 @@ impl ServeQueue {
         true
     }
 
-    /// The link is gone: what it asked for is forgotten.
+    /// Discards a peer's requests after its link has closed or been replaced.
     pub(crate) fn remove_peer(&self, peer: NodeKey) {
         let mut state = self.lock();
         state.queued.remove(&peer);
@@ -58,13 +59,13 @@ impl ServeQueue {
         }
     }
 
-    /// Lets everyone who waits for a request go home.
+    /// Closes the queue and wakes all waiting threads.
     pub(crate) fn close(&self) {
         self.lock().is_closed = true;
         self.arrived.notify_all();
     }
 
-    /// The next request, peer after peer in turn; `None` once closed.
+    /// Blocks until a request is ready, choosing peers round-robin. Returns `None` once the queue is closed.
     pub(crate) fn next(&self) -> Option<(NodeKey, Request)> {
         let mut state = self.lock();
         while !state.is_closed {
@@ -79,7 +80,7 @@ impl ServeQueue {
         None
     }
 
-    /// The answer was given, or given up.
+    /// Marks the peer's current request as completed or abandoned.
     pub(crate) fn done(&self, peer: NodeKey) {
         let mut state = self.lock();
         state.busy.remove(&peer);
@@ -88,8 +89,8 @@ impl ServeQueue {
         self.arrived.notify_one();
     }
 
-    /// The peer had no room for the rest of the answer: it goes on in a moment, unless the link is gone. Urgent
-    /// requests that came meanwhile go before it.
+    /// Requeues the remainder of a request and pauses the peer briefly. The remainder is discarded if the link was
+    /// lost, and more urgent requests go ahead of it.
     pub(crate) fn requeue(&self, peer: NodeKey, rest: Request) {
         let mut state = self.lock();
         state.busy.remove(&peer);

@@ -1,4 +1,4 @@
-//! Erasures, exercises and the audit log, as the API sees them.
+//! API operations for erasures, exercises and the audit log.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::PoisonError;
@@ -17,23 +17,23 @@ use vatra_projection::views::Views;
 use super::{NodeService, wall};
 use crate::core::local::{CallOptions, LocalOp};
 
-/// Advisories of exercises, from the newest back, among which announcements are looked for.
+/// Maximum number of recent exercise advisories that are searched for announcements.
 const ANNOUNCEMENT_SCAN_MAX: usize = 10_000;
 
-/// What the store says of an erasure.
+/// The stored erase statements for one record.
 struct EraseStatements {
-    /// The last one in each log.
+    /// Sequence number of the last statement in each log.
     last_seqs: BTreeMap<LogId, Seq>,
-    /// Member, time and reason of the first.
+    /// Member, time and reason of the earliest statement.
     first: Option<((MemberCode, WallMs), String)>,
-    /// Members with changes of the record that they have not erased yet.
+    /// Members that have not yet erased their own changes to the record.
     pending_members: BTreeSet<MemberCode>,
 }
 
 impl EraseStatements {
     fn read(views: &Views, record: RecordId) -> anyhow::Result<Option<EraseStatements>> {
         let (forgotten, snapshot) = (views.origins.erasure_ledger(), views.reader.snapshot()?);
-        // Anybody can name a record. While it is shown, only its owner's word counts.
+        // Any member can name a record in a statement. While the record is visible, only its owner's statements count.
         let owner = views.view(&snapshot, record)?.map(|view| view.summary().owner);
         let named = forgotten
             .iter()
@@ -150,7 +150,8 @@ impl Administration for NodeService {
 }
 
 impl NodeService {
-    /// To change the announcement of an exercise is to control it.
+    /// Requires the operator role if `id` is an exercise announcement, because changing the announcement controls the
+    /// exercise.
     pub(super) async fn check_exercise_control(&self, caller: &Caller, id: RecordId) -> Result<(), ServiceError> {
         let is_exercise = self
             .inner
@@ -172,7 +173,10 @@ impl NodeService {
         Ok(())
     }
 
-    /// Gives a draft that names an exercise its members and its end. `known` keeps the exercises for the call's other drafts.
+    /// If `draft` names an exercise, sets its audience to the exercise's members and limits its expiry to the
+    /// exercise's end.
+    ///
+    /// `cache` stores the list of exercises for the other drafts of the same call.
     pub(super) async fn join_exercise(
         &self,
         caller: &Caller,

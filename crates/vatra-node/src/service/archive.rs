@@ -1,4 +1,4 @@
-//! Records as TAXII and the feeds export them.
+//! Record selection and revision history for the TAXII server and the feeds.
 
 use std::collections::BTreeSet;
 use std::sync::PoisonError;
@@ -19,7 +19,7 @@ use vatra_stream::EventType;
 
 use super::{Inner, disk_error, store_read_error};
 
-/// The fields whose elements are objects of their own at consumers.
+/// Fields whose elements are exported as separate objects.
 const SETS: [&str; 5] = ["indicators", "vulnerabilities", "references", "timeline", "instruction"];
 
 impl Archive for Inner {
@@ -48,6 +48,7 @@ impl Archive for Inner {
             if order(&listed) < bound && fits(&listed) {
                 selected.push(listed);
             }
+            // Keep only the best `limit` rows, so that memory stays bounded while the whole listing is scanned.
             if selected.len() / 2 > limit {
                 bound = order(selected.select_nth_unstable_by_key(limit, order).1);
                 selected.truncate(limit);
@@ -113,10 +114,11 @@ fn read(views: &Views, listed: &ArchiveEntry, clearance: Tlp) -> anyhow::Result<
     for row in
         rows.iter().filter(|row| row.record == listed.record && event_type(row.kind) != Some(EventType::AlertResponded))
     {
+        // Revision times have a resolution of one second and must be strictly increasing.
         let earliest = history.revisions.last().map_or(WallMs(0), |last| last.plus(1_000));
         history.revisions.push(earliest.max(WallMs(row.received.0 / 1_000 * 1_000)));
     }
-    // It fails for a record whose sealing key is away, which must not pass for one that was taken back.
+    // This fails if the record's sealing key is unavailable, so that such a record is not mistaken for a retracted one.
     if rows.len() > 1 || view.is_none() {
         history.removed = elements_ever_visible(views, &snapshot, &rows, clearance)?;
     }
@@ -142,7 +144,8 @@ fn read(views: &Views, listed: &ArchiveEntry, clearance: Tlp) -> anyhow::Result<
     Ok(Some(ExportedRecord { view, history }))
 }
 
-/// The changes of an alert's parts, also of those that its view names no longer since a revocation.
+/// Returns the stream positions of all changes to an alert's parts, including parts that a revocation removed from its
+/// view.
 fn positions_of_parts(
     views: &Views,
     snapshot: &Snapshot,
@@ -169,7 +172,8 @@ fn positions_of_parts(
     Ok(positions)
 }
 
-/// Set and key of the elements that a record had at some time at which its label was within a clearance.
+/// Returns the set name and key of every element that the record contained at any time when its label was within
+/// `clearance`.
 fn elements_ever_visible(
     views: &Views,
     snapshot: &Snapshot,
@@ -203,7 +207,7 @@ fn elements_ever_visible(
     Ok(visible)
 }
 
-/// What takes the place of a record that a reader may have and can see no longer.
+/// Builds the placeholder for a record that a consumer may have fetched earlier but can no longer see.
 fn tombstone(
     listed: &ArchiveEntry,
     clearance: Tlp,

@@ -1,4 +1,4 @@
-//! Audiences as callers name them: who that is, who may address them, and what this node reads of each.
+//! Audience operations of the API: name resolution, authorisation, previews, readdressing and per-audience statistics.
 
 use std::collections::BTreeMap;
 use std::sync::PoisonError;
@@ -20,7 +20,7 @@ use crate::core::local::LocalOp;
 use crate::runtime::clock::wall;
 
 impl NodeService {
-    /// Puts members in place of the groups that a draft names, if the caller may address them all.
+    /// Expands the groups in `names` into member codes, and checks that the client may address all of those members.
     pub(super) fn resolve_audience(
         &self,
         caller: &Caller,
@@ -47,7 +47,7 @@ impl NodeService {
         Ok(audience)
     }
 
-    /// Who would be able to read an alert; it is refused as its publication would be.
+    /// Returns the members that could read a draft. An invalid draft is rejected as it would be on publication.
     pub(super) async fn preview_of(&self, caller: &Caller, mut draft: AlertDraft) -> Result<Preview, ServiceError> {
         check_clearance(caller, Some(&draft.tlp))?;
         let exercise = self.join_exercise(caller, &mut draft, &mut None).await?;
@@ -114,7 +114,7 @@ impl NodeService {
     }
 }
 
-/// Nobody writes what it could not read back.
+/// Rejects a TLP label above the client's clearance, so that a client cannot write a record that it could not read.
 pub(super) fn check_clearance(caller: &Caller, tlp: Option<&Tlp>) -> Result<(), ServiceError> {
     let Some(tlp) = tlp.filter(|tlp| **tlp > caller.clearance()) else { return Ok(()) };
     let detail = format!("tlp is {tlp}, but token {:?} is only cleared for {}", caller.name(), caller.clearance());
@@ -123,7 +123,9 @@ pub(super) fn check_clearance(caller: &Caller, tlp: Option<&Tlp>) -> Result<(), 
         .with_remedy(format!("use a token created with --tlp {tlp}")))
 }
 
-/// Adds up the sealed records that a caller may read. The sums are not stored: the disk would tell who the audiences are.
+/// Computes record counts and a digest for each audience, over the sealed records within `clearance`.
+///
+/// The totals are never stored, because they would reveal the audiences to anyone who can read the disk.
 pub(super) fn totals(inner: &Inner, clearance: Tlp) -> anyhow::Result<Vec<AudienceStatus>> {
     let records: Vec<RecordId> = {
         let listing = inner.shared.listing.read().unwrap_or_else(PoisonError::into_inner);

@@ -1,4 +1,4 @@
-//! Bundles, on threads of their own: what they do waits for disks and for the driver.
+//! Bundle operations of the API. They run on blocking threads, because they wait for the disk and the driver.
 
 use tokio::sync::mpsc;
 use vatra_api::{BundleDownload, BundleImportResult, BundleProgressSender, BundleRequest, BundleUpload, ServiceError};
@@ -6,11 +6,11 @@ use vatra_api::{BundleDownload, BundleImportResult, BundleProgressSender, Bundle
 use super::{NodeService, shutdown_error};
 use crate::bundles::Bundles;
 
-/// Pieces of a bundle that wait for a caller to take them.
+/// Number of exported chunks that are buffered for the client.
 const BUFFERED_CHUNKS: usize = 4;
 
 impl NodeService {
-    /// Works on bundles off the runtime's threads.
+    /// Runs a bundle operation on a blocking thread.
     pub(super) async fn with_bundles<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Bundles) -> Result<T, ServiceError> + Send + 'static,
@@ -24,7 +24,7 @@ impl NodeService {
         let entries_max = plan.entries_max;
         let (sender, pieces) = mpsc::channel(BUFFERED_CHUNKS);
         let bundles = self.inner.bundles.clone();
-        // It ends by itself when the caller takes no more.
+        // The task exits when the client stops receiving.
         tokio::task::spawn_blocking(move || bundles.export(&plan, sender));
         Ok(BundleDownload { entries_max, chunks: pieces })
     }

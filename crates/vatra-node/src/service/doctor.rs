@@ -1,4 +1,4 @@
-//! The facts of a running node, for the doctor's rules.
+//! Collection of diagnostic facts from a running node.
 
 use prometheus_client::metrics::counter::Counter;
 use vatra_api::{Diagnosis, ServiceError, Subscriptions};
@@ -19,18 +19,18 @@ use crate::health::{
 use crate::maintenance::revoked;
 use crate::runtime::clock::wall;
 
-/// The logs of the node's own key, and how many entries of each are held.
+/// Returns the logs written with this node's key, and their heights.
 pub(super) fn own_logs(replica: &ReplicaStatus) -> Vec<(LogId, u64)> {
     let own = replica.logs.iter().filter(|log| (log.origin, log.member) == (replica.node, replica.member));
     own.map(|log| (log.log, log.head.height)).collect()
 }
 
-/// Incarnations of the node's key.
+/// The incarnations of this node's key.
 #[derive(Default)]
 pub(super) struct Incarnations {
-    /// Those of its store.
+    /// Incarnations that this store opened.
     pub(super) local: Vec<incarnations::IncarnationInfo>,
-    /// Others, with when the last entry that is held of each was written.
+    /// Other incarnations, each with the time of its newest stored entry.
     foreign: Vec<(Incarnation, WallMs)>,
     is_unconfirmed: bool,
 }
@@ -43,7 +43,7 @@ impl Incarnations {
             if local.iter().any(|known| known.number == incarnation) {
                 return None;
             }
-            // One that cannot be read tells nothing; the store's own rules tell of damage.
+            // Skip unreadable entries. The store rules report corruption.
             let bytes = views.reader.entry(*log, Seq(height.checked_sub(1)?)).ok()??;
             Some((incarnation, unpack_header(&bytes).ok()?.0.hlc.wall()))
         };
@@ -77,8 +77,10 @@ impl NodeService {
         self.read(evaluate).await
     }
 
-    /// The facts that are at hand. Those that take a look through the store or the disk are left out; the rules make
-    /// notes of them at most, so that the status judges as the doctor does.
+    /// Collects the facts that are available without scanning the store or the disk.
+    ///
+    /// The omitted facts can only produce notes, so the node status and `vatra doctor` agree on whether the node is
+    /// healthy.
     pub(super) fn facts(&self, replica: &ReplicaStatus, health: Health, incarnations: Incarnations) -> Facts {
         let inner = &self.inner;
         let (shared, config) = (&inner.shared, inner.config.borrow().clone());
@@ -96,7 +98,7 @@ impl NodeService {
                 store: config.store.path.clone(),
                 is_lab: config.key.purpose() == Purpose::Lab,
             },
-            // By the clock as it is now: it may have been set since the start.
+            // Derive the start time from the current wall clock, which may have been adjusted since.
             running_since: Some(inner.clock.wall_of(inner.started.mono)),
             incarnations: incarnations.local,
             foreign_incarnations: incarnations.foreign,
@@ -177,7 +179,7 @@ impl NodeService {
     }
 }
 
-/// A node for people, as `LT/lt-1`.
+/// Formats a node as `LT/lt-1`, or as its abbreviated key if its certificate is unknown.
 fn name_of(trust: &Trust, node: &NodeKey) -> String {
     match trust.node(node) {
         Some(certificate) => format!("{}/{}", certificate.member, certificate.node),

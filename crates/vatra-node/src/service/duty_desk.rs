@@ -1,4 +1,4 @@
-//! What a desk asks of the whole mesh: who has which alert, who is linked with whom, what waits for us.
+//! Federation-wide views for the duty desk: alert delivery by member, mesh topology, and the duty report.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -22,12 +22,12 @@ use super::lists::{self, PageItem};
 use super::{Inner, NodeService, shutdown_error};
 use crate::runtime::clock::wall;
 
-/// Alerts in force that one report looks into, the gravest first: bounds its time.
+/// Maximum number of active alerts that one report examines, most severe first. This bounds its running time.
 const DUTY_VIEWS_MAX: usize = 20_000;
-/// How far back alerts are new unless a time is given: a shift.
+/// Default period for which alerts count as new: one 12-hour shift.
 const SHIFT_MS: u64 = 12 * 3_600_000;
 
-/// Who holds how much of which log, and who is linked with whom, as this node knows.
+/// This node's knowledge of every node's frontier and of the links between nodes.
 #[derive(Clone, Debug, Default)]
 struct KnownFrontiers {
     own: BTreeMap<LogId, u64>,
@@ -46,7 +46,7 @@ impl KnownFrontiers {
     }
 }
 
-/// What members hold.
+/// The frontiers of each member's nodes.
 struct MemberFrontiers {
     members: Vec<(MemberCode, Vec<BTreeMap<LogId, u64>>)>,
     own: MemberCode,
@@ -76,7 +76,7 @@ impl NodeService {
         })
     }
 
-    /// Alerts with what is known of each member.
+    /// Returns a page of alerts, each with its delivery state for every member.
     pub(super) async fn board_page(&self, query: ListQuery) -> Result<Page<ViewJson>, ServiceError> {
         let frontiers = self.member_frontiers().await?;
         self.read(move |inner| {
@@ -128,7 +128,7 @@ impl NodeService {
         Ok(MeshStatus { nodes, links })
     }
 
-    /// What a duty desk has to know; `since` is when its shift began.
+    /// Builds the duty report. `since` is the start of the shift.
     pub(super) async fn duty_report(&self, clearance: Tlp, since: Option<WallMs>) -> Result<DutyReport, ServiceError> {
         let (frontiers, (replica, _)) = (self.member_frontiers().await?, self.replica_status().await?);
         let unreachable: Vec<MemberCode> = self
@@ -164,7 +164,8 @@ impl NodeService {
 }
 
 impl MemberFrontiers {
-    /// How far an alert, written in these entries, has come at each member that may read it.
+    /// Returns an alert's delivery state for each member of its audience. `entries` are the entries that contain the
+    /// alert's changes.
     fn marks(
         &self,
         audience: Option<&Audience>,
@@ -175,7 +176,7 @@ impl MemberFrontiers {
         let without_key = self.origins.members_without_key(logs, self.trust.charter());
         let mark = |(member, nodes): &(MemberCode, Vec<BTreeMap<LogId, u64>>)| {
             let response = responses.get(member);
-            // What a member wrote itself it has, whether we have heard so or not, and whether a node of it is left or not.
+            // A member always has its own entries, even if it has not reported so or has no nodes left.
             let wrote_all = !entries.is_empty() && entries.iter().all(|entry| entry.member == *member);
             let has_entries = |node: &BTreeMap<LogId, u64>| {
                 let of_others = entries.iter().filter(|entry| entry.member != *member);
@@ -185,10 +186,10 @@ impl MemberFrontiers {
                         .all(|SourceEntry { log, seq, .. }| node.get(log).is_some_and(|height| *height > seq.0))
             };
             let mark = match response {
-                // It may hold the entries, but cannot open them.
+                // The member may store the entries, but cannot decrypt them.
                 _ if without_key.contains(member) => AlertProgress::Missing,
                 Some(response) if response.is_acknowledged && !response.is_outdated => AlertProgress::Acknowledged,
-                // It answered what was less grave, and does not know of the change.
+                // The member responded to a less severe version and has not received the update.
                 Some(response) if response.is_outdated && !nodes.iter().any(has_entries) => AlertProgress::Missing,
                 Some(response) if response.is_seen || response.is_acknowledged => AlertProgress::Seen,
                 Some(_) => AlertProgress::Received,
@@ -207,7 +208,7 @@ impl MemberFrontiers {
     }
 }
 
-/// Alerts in force that a reader may know of, the gravest first and of equals the newest.
+/// Returns the active alerts within `clearance`, ordered by severity and then by recency.
 fn active_alerts(inner: &Inner, clearance: Tlp) -> Vec<ListRow> {
     let listing = inner.shared.listing.read().unwrap_or_else(std::sync::PoisonError::into_inner);
     let is_active = |row: &&ListRow| {
@@ -222,7 +223,7 @@ fn active_alerts(inner: &Inner, clearance: Tlp) -> Vec<ListRow> {
     rows
 }
 
-/// Puts an alert into the lists that it belongs to.
+/// Adds an alert to each list of the report that applies to it.
 fn add_alert(
     duty: &mut DutyReport,
     frontiers: &MemberFrontiers,
@@ -260,7 +261,7 @@ fn add_alert(
     }
 }
 
-/// Whom to call in each other country: the contact that answers for it, with the person on its shift.
+/// Returns, for every other member, the contact to call and the person who is on shift.
 fn on_call(
     inner: &Inner,
     frontiers: &MemberFrontiers,
@@ -274,10 +275,10 @@ fn on_call(
         let of_member = contacts.iter().filter(|contact| contact.owner == member && !contact.phones.is_empty());
         let best = of_member.min_by_key(|contact| (contact.on_call_at(at).is_empty(), rank(contact.role)));
         let person = best.and_then(|contact| contact.on_call_at(at).first().map(|shift| shift.person.clone()));
-        // A shift may name a contact of the roster.
+        // A shift may refer to another roster contact by ID.
         let on_shift = contacts.iter().find(|contact| person.as_ref() == Some(&contact.id.to_string()));
         let person = on_shift.map(|contact| contact.name.clone()).or(person);
-        // Whoever is on shift is called first, then the desk.
+        // List the numbers of the person on shift before those of the desk.
         let mut phones = on_shift.map(numbers).unwrap_or_default();
         phones.extend(best.map(numbers).unwrap_or_default());
         OnCall {
@@ -295,7 +296,7 @@ fn on_call(
     Ok(others.map(call).collect())
 }
 
-/// The telephone numbers of a contact, the first to be tried first.
+/// Returns a contact's telephone numbers in the order in which to try them.
 fn numbers(contact: &ContactView) -> Vec<Phone> {
     let mut phones = contact.phones.clone();
     phones.sort_by_key(|phone| match phone.usage {
@@ -308,14 +309,14 @@ fn numbers(contact: &ContactView) -> Vec<Phone> {
     phones
 }
 
-/// Who is called first.
+/// Returns the calling priority of a role. Lower values are called first.
 fn rank(role: Option<ContactRole>) -> usize {
     use ContactRole::{Crisis, DutyOfficer, Head, Liaison, Technical};
     const CALL_ORDER: [ContactRole; 5] = [DutyOfficer, Crisis, Head, Liaison, Technical];
     role.and_then(|role| CALL_ORDER.iter().position(|called| *called == role)).unwrap_or(CALL_ORDER.len())
 }
 
-/// The hour at a place.
+/// Formats `at` as `HH:MM` in the IANA time zone `zone`. Returns `None` if the zone is unknown.
 fn local_time(zone: &str, at: WallMs) -> Option<String> {
     let moment = jiff::Timestamp::from_millisecond(i64::try_from(at.0).ok()?).ok()?;
     Some(moment.in_tz(zone).ok()?.strftime("%H:%M").to_string())

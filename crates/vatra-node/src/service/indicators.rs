@@ -1,4 +1,4 @@
-//! All indicators of an alert: those of its core, then those of its parts.
+//! Paging through an alert's indicators: first those of the core section, then those of each part.
 
 use vatra_api::limits::PAGE_BYTES_MAX;
 use vatra_api::{IndicatorCursor, IndicatorPage, IndicatorsQuery};
@@ -11,7 +11,7 @@ use vatra_store::Snapshot;
 
 use super::Inner;
 
-/// A page of an alert's indicators; `None` if the alert is not there for the caller.
+/// Returns a page of an alert's indicators, or `None` if the alert does not exist or is above the client's clearance.
 pub(super) fn page(inner: &Inner, alert: RecordId, query: &IndicatorsQuery) -> anyhow::Result<Option<IndicatorPage>> {
     let views = &inner.shared.views;
     let snapshot = views.reader.snapshot()?;
@@ -23,6 +23,7 @@ pub(super) fn page(inner: &Inner, alert: RecordId, query: &IndicatorsQuery) -> a
     for part in alert.active_parts() {
         let part_key = (part.owner, part.number);
         let is_before = query.after.as_ref().is_some_and(|after| Some(part_key) < after.part);
+        // Parts outside this page are not read, but are still checked so that `missing` covers the whole alert.
         let stored = match is_full || is_before {
             true => is_stored(views, &snapshot, &part)?.then(Vec::new),
             false => read(views, &snapshot, &part)?,
@@ -36,7 +37,7 @@ pub(super) fn page(inner: &Inner, alert: RecordId, query: &IndicatorsQuery) -> a
     Ok(Some(page.page))
 }
 
-/// A page that is being filled.
+/// Builder for one page of indicators.
 struct Pager<'q> {
     query: &'q IndicatorsQuery,
     bytes: usize,
@@ -45,7 +46,8 @@ struct Pager<'q> {
 }
 
 impl Pager<'_> {
-    /// Takes what comes after the page before; whether there is more than the page holds.
+    /// Appends the indicators that follow the query's cursor. Returns `true` if the page is full and more indicators
+    /// remain.
     fn add(&mut self, part: Option<(MemberCode, u16)>, indicators: Vec<Indicator>) -> bool {
         for indicator in indicators {
             let cursor = IndicatorCursor { part, iid: indicator.iid.clone() };
@@ -68,7 +70,7 @@ fn is_stored(views: &Views, snapshot: &Snapshot, part: &PartRef) -> anyhow::Resu
     Ok(has_position && views.is_visible(snapshot, part.id)?)
 }
 
-/// What a part holds; `None` if it has not arrived, or cannot be read until it is fetched again.
+/// Returns a part's indicators, or `None` if the part has not arrived or is corrupt and must be fetched again.
 fn read(views: &Views, snapshot: &Snapshot, part: &PartRef) -> anyhow::Result<Option<Vec<Indicator>>> {
     match views.view(snapshot, part.id) {
         Ok(Some(View::Part(view))) => Ok(Some(view.indicators)),

@@ -1,4 +1,4 @@
-//! Lists and histories.
+//! Paged record lists, searches and change histories.
 
 mod grouping;
 
@@ -21,26 +21,27 @@ use self::grouping::SeenItems;
 use super::Inner;
 use crate::runtime::clock::wall;
 
-/// Views that one list reads when a condition can only be judged from views: bounds the time of a rare search.
+/// Maximum number of views that one request reads when its filter cannot be evaluated from summaries. This bounds the
+/// time of a search with few matches.
 const VIEWS_READ_MAX: usize = 50_000;
-/// Rows looked at before the driver may add some: a list must not hold up a commit.
+/// Number of rows scanned before the listing's read lock is released, so that a long scan does not block the driver.
 const ROWS_PER_LOCK: usize = 32_768;
 
-/// An item of a page.
+/// One record of a page.
 pub(super) struct PageItem {
-    /// As it is given.
+    /// The record as the API returns it.
     pub(super) view: ViewJson,
-    /// The record that it shows.
+    /// The cached list item from which `view` was rendered.
     pub(super) list_item: Arc<ListItem>,
 }
 
-/// A page of records, newest arrival first, and how many match in all.
+/// Returns a page of records, most recently received first, with the total number of matches.
 pub(super) fn records(inner: &Inner, kind: RecordKind, query: &ListQuery) -> anyhow::Result<Page<ViewJson>> {
     let Page { items, next, total } = items(inner, kind, query)?;
     Ok(Page { items: items.into_iter().map(|item| item.view).collect(), next, total })
 }
 
-/// The same with what else is known of each.
+/// Like [`records`], but also returns each record's list item.
 pub(super) fn items(inner: &Inner, kind: RecordKind, query: &ListQuery) -> anyhow::Result<Page<PageItem>> {
     let shared = &inner.shared;
     if query.filter.needs_view() {
@@ -87,8 +88,10 @@ fn page(
     Ok(page)
 }
 
-/// The same where views must be looked into. Of more than `views_max` records only so many are looked into, from
-/// where the page before ended: then the total is of these alone, and the next page goes on after them.
+/// Builds a page for a filter that must be evaluated on full views.
+///
+/// If there are more than `views_max` candidates, only that many are read, starting at the cursor. The total then
+/// counts only their matches, and the next page continues after them.
 fn search(
     listing: &RwLock<Listing>,
     views: &Views,
@@ -145,8 +148,8 @@ fn search(
     Ok(page)
 }
 
-/// Gives the rows that fit as far as their summaries tell, newest first, until no more are wanted. Where the total is
-/// not wanted it begins where the page does.
+/// Calls `visit` for each row whose summary matches the query, newest first, until `visit` returns `false`. If the
+/// query does not need a total, the scan starts at the cursor.
 fn for_each_match(
     listing: &RwLock<Listing>,
     kind: RecordKind,
@@ -174,8 +177,10 @@ fn for_each_match(
     }
 }
 
-/// A record as it is shown now; `None` if it fits no longer since it was chosen (its label has become stricter, its time
-/// has passed), or what this store holds of it is damaged: that is told in the status, and the rest of the list is served.
+/// Loads the current view of a listed record.
+///
+/// Returns `None` if the record no longer matches because it was relabelled or has expired, or if its data is corrupt.
+/// Corruption is reported in the node status and does not fail the rest of the list.
 fn load_item(views: &Views, snapshot: &Snapshot, row: &ListRow, query: &ListQuery) -> anyhow::Result<Option<PageItem>> {
     match views.list_item(snapshot, row.record, row.latest) {
         Ok(item) => {
@@ -192,13 +197,13 @@ fn load_item(views: &Views, snapshot: &Snapshot, row: &ListRow, query: &ListQuer
     }
 }
 
-/// A record as the API gives it at this moment.
+/// Renders a list item for the API as of the current time.
 pub(super) fn view_json(item: &ListItem) -> ViewJson {
     let (summary, json) = item.at(wall());
     ViewJson { summary, json, version: item.version.clone() }
 }
 
-/// How many alerts and contacts a caller with this clearance may read.
+/// Returns the numbers of alerts and of contacts within `clearance`.
 pub(super) fn counts(inner: &Inner, clearance: Tlp) -> (u64, u64) {
     let listing = inner.shared.listing.read().unwrap_or_else(PoisonError::into_inner);
     let readable = listing.newest_first(None).filter(|row| row.summary.tlp <= clearance);
@@ -209,7 +214,7 @@ pub(super) fn counts(inner: &Inner, clearance: Tlp) -> (u64, u64) {
     })
 }
 
-/// Who wrote the values that an alert's readers have to settle, as far as its history tells.
+/// Returns the author and time of each conflicting value of an alert, as far as the first page of its history shows.
 pub(super) fn conflict_writers(inner: &Inner, record: RecordId, clearance: Tlp) -> anyhow::Result<ConflictWriters> {
     let snapshot = inner.shared.views.reader.snapshot()?;
     let Some(View::Alert(alert)) = inner.shared.views.user_view(&snapshot, record)? else { return Ok(BTreeMap::new()) };
@@ -227,7 +232,8 @@ pub(super) fn conflict_writers(inner: &Inner, record: RecordId, clearance: Tlp) 
         .collect())
 }
 
-/// A record's changes in the order of their arrival here; `None` if it is not known.
+/// Returns a page of a record's changes in the order in which this node received them, or `None` if the record is
+/// unknown.
 pub(super) fn history(
     inner: &Inner,
     record: RecordId,
@@ -236,7 +242,7 @@ pub(super) fn history(
     history_page(&inner.shared.views, record, query)
 }
 
-/// The same, with nothing but what views are made from.
+/// Implements [`history`] on `views` alone, so that it can be tested without a running node.
 pub(crate) fn history_page(
     views: &Views,
     record: RecordId,
@@ -258,7 +264,7 @@ pub(crate) fn history_page(
     positions.truncate(query.limit + 1);
     let visible = visible_changes(views, &snapshot, record, query.clearance)?;
     let mut items = Vec::with_capacity(positions.len());
-    // One that readers went past, because it could not be read, stands there again where it was told again.
+    // A change that was re-emitted after a repair appears at two stream positions. List it only once.
     let mut seen = BTreeSet::new();
     let (mut bytes, mut next, mut last) = (0, None, None);
     for (index, position) in positions.iter().enumerate() {
@@ -312,8 +318,11 @@ pub(crate) fn history_page(
     Ok(Some(Page { items, next, total }))
 }
 
-/// The changes that a reader may see of a record whose label was once above its clearance: the edit that lowered it, and those
-/// that rest on that. `None` for all. A label is often lowered together with the texts that more people must not read.
+/// Returns the changes whose ops a client may see, or `None` if there is no restriction.
+///
+/// If the record's label was ever above `clearance`, only the edit that lowered the label and the changes that depend
+/// on it are visible. A label is often lowered in the same edit that removes sensitive text, so earlier ops must stay
+/// hidden.
 fn visible_changes(
     views: &Views,
     snapshot: &Snapshot,
@@ -353,8 +362,10 @@ fn visible_changes(
     Ok(visible)
 }
 
-/// The changes of a record and its parts that were told and not taken back, each with where it was first told since, and how many
-/// these are; `None` for all while no revocation ends any log.
+/// Returns the emitted and unretracted changes of a record and its parts, and their number.
+///
+/// Each change maps to the position at which it was first emitted since its last retraction. The map is `None` if no
+/// log has been revoked, in which case all changes are effective.
 fn effective_changes(
     views: &Views,
     snapshot: &Snapshot,

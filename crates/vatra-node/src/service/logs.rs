@@ -1,4 +1,4 @@
-//! How far the node holds which logs.
+//! API queries for the height and last entry of each stored log.
 
 use anyhow::Context;
 use vatra_api::{LogEntry, LogHead, LogsQuery, ServiceError, ServiceErrorKind};
@@ -33,12 +33,12 @@ impl NodeService {
     }
 }
 
-/// `None` for a log of which nothing is on disk yet.
+/// Describes one log and its last entry, or the requested `entry`. Returns `None` if nothing of the log is on disk yet.
 fn head(inner: &Inner, status: &LogStatus, entry: Option<(LogId, Seq)>) -> anyhow::Result<Option<LogHead>> {
     let views = &inner.shared.views;
     let Some(descriptor) = views.origins.descriptor(&status.log) else { return Ok(None) };
     let signed = SignedCertificate::decode(&descriptor.certificate)?;
-    // From the disk: the core may be looking up which entry the log ends with.
+    // Read the hash from the store, because the core may still be resolving the log's last entry.
     let seq = entry.map(|(_, seq)| seq).or(status.head.height.checked_sub(1).map(Seq));
     let last = seq.map(|seq| -> anyhow::Result<LogEntry> {
         let read = views.reader.entry(status.log, seq);
@@ -48,7 +48,8 @@ fn head(inner: &Inner, status: &LogStatus, entry: Option<(LogId, Seq)>) -> anyho
             Ok(unpack_header(&bytes)?.1)
         });
         let hash = match hash {
-            // One damaged row must not keep an operator from revoking a key: the core has its hash, if it looks up none.
+            // One corrupt row must not prevent an operator from revoking a key. Fall back to the core's head hash, if
+            // it is known.
             Err(_) if entry.is_none() && status.head.head != EntryHash::ZERO && !is_disk_error => status.head.head,
             hash => hash?,
         };

@@ -1,4 +1,4 @@
-//! How the other members and their nodes stand, and which logs are forked.
+//! Status of members and their nodes: reachability, replication lag, forks and quarantined changes.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError};
@@ -12,7 +12,7 @@ use vatra_replica::{ReplicaStatus, Trust};
 
 use super::{NodeService, status};
 
-/// Changes without effect that a status shows.
+/// Maximum number of quarantined changes in a status response.
 const QUARANTINE_SHOWN_MAX: usize = 20;
 
 impl NodeService {
@@ -20,7 +20,7 @@ impl NodeService {
         self.inner.shared.trust.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Every member of the charter, by code.
+    /// Returns the status of every member of the charter, ordered by code.
     pub(super) fn members(&self, replica: &ReplicaStatus) -> Vec<MemberStatus> {
         let trust = self.trust();
         let mut nodes: BTreeMap<MemberCode, Vec<NodeStatus>> = BTreeMap::new();
@@ -39,7 +39,7 @@ impl NodeService {
         members.collect()
     }
 
-    /// Every admitted node, with its member.
+    /// Returns the status of every admitted node, together with its member.
     pub(super) fn node_statuses(&self, replica: &ReplicaStatus, trust: &Trust) -> Vec<(MemberCode, NodeStatus)> {
         let links: BTreeMap<NodeKey, LinkStatus> =
             self.links(replica).into_iter().map(|link| (link.node, link)).collect();
@@ -77,7 +77,7 @@ impl NodeService {
         nodes.collect()
     }
 
-    /// The newest changes without effect.
+    /// Returns the most recently quarantined changes.
     pub(super) fn quarantine(&self) -> Vec<QuarantineStatus> {
         let newest = self.inner.shared.quarantine.newest().into_iter().take(QUARANTINE_SHOWN_MAX);
         let status = newest.map(|change| QuarantineStatus {
@@ -93,7 +93,7 @@ impl NodeService {
         status.collect()
     }
 
-    /// Logs whose origin contradicted itself.
+    /// Returns the forked logs, whose origin signed two different entries with the same sequence number.
     pub(super) fn forks(&self, replica: &ReplicaStatus) -> Vec<ForkStatus> {
         let trust = self.trust();
         let current = |node: NodeKey| match node == replica.node {
@@ -119,7 +119,7 @@ impl NodeService {
     }
 }
 
-/// A member from its nodes: as well off as the best of them.
+/// Aggregates node statuses into a member status. A member's reachability is that of its most reachable node.
 fn member_status<'a>(
     member: MemberCode,
     nodes: Vec<NodeStatus>,
@@ -129,7 +129,7 @@ fn member_status<'a>(
     let reachability = nodes.iter().map(|node| node.reachability).max().unwrap_or(Reachability::Unreachable);
     let best = || nodes.iter().filter(|node| node.reachability == reachability);
     let since = match reachability {
-        // It is linked since the first of its links, and out of reach since the last of its nodes was heard.
+        // A member has been linked since its oldest link came up, and unreachable since its last node was lost.
         Reachability::Own | Reachability::Linked => best().filter_map(|node| node.since).min(),
         Reachability::Relayed | Reachability::Unreachable => best().filter_map(|node| node.since).max(),
     };

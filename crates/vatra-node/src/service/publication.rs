@@ -1,4 +1,4 @@
-//! New alerts on their way to the driver: one by itself, or a group of an import.
+//! Authorisation, submission and auditing of new alerts, either singly or as a group from an import.
 
 use vatra_api::{Administration, AuditEvent, Caller, ExerciseStatus, NewAlert, OnExisting, Receipt, ServiceError};
 use vatra_model::draft::AlertCreates;
@@ -34,10 +34,10 @@ impl NodeService {
             rejections.push(self.checked_op(caller, alert, &mut exercises).await.map(|op| ops.push(op)).err());
         }
         let audit = AuditGuard::begin(self, caller, &ops);
-        // Groups take turns with the entries of others. If they went first, a node that imports would drop what is pushed to it
-        // meanwhile, and fetch and check all of that again.
+        // Groups are scheduled fairly with entries from peers. If they had priority, an importing node would drop
+        // incoming pushes and then have to fetch and verify them again.
         let queue = match ops.as_slice() {
-            // Such as a submission that somebody has just released.
+            // A single urgent alert, such as a submission that was just released, keeps its priority.
             [only] if only.is_urgent() => (Urgency::Urgent, Source::LOCAL),
             _ => (Urgency::Bulk, Source::IMPORTS),
         };
@@ -50,7 +50,7 @@ impl NodeService {
         rejections.into_iter().map(next_result).collect()
     }
 
-    /// What creates an alert, if the caller may make it for its audience.
+    /// Checks the client's clearance and audience permissions, and builds the operation that creates the alert.
     async fn checked_op(
         &self,
         caller: &Caller,
@@ -74,7 +74,8 @@ fn create_op(member: MemberCode, alert: NewAlert) -> Result<LocalOp, ServiceErro
     })
 }
 
-/// Alerts on their way into the store. They are logged when this is dropped, so also if the caller hangs up.
+/// Guard that writes an audit event for submitted alerts when it is dropped, so that they are audited even if the
+/// client disconnects.
 struct AuditGuard<'s> {
     service: &'s NodeService,
     caller: &'s Caller,

@@ -1,4 +1,4 @@
-//! Which members and nodes hold a record, and which cannot have it.
+//! Reach (delivery state) of a record: which members and nodes have received it, and which cannot read it.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use vatra_replica::Reach as LogReach;
 use super::{NodeService, shutdown_error};
 
 impl NodeService {
-    /// Which members hold all that this node holds of a record, answers to it left out.
+    /// Returns which members have all of a record's entries that this node has, excluding responses.
     pub(super) async fn reach_of(&self, record: RecordId) -> Result<Reach, ServiceError> {
         let last_seqs = self.last_entries_of(record).await?;
         if last_seqs.is_empty() {
@@ -22,7 +22,7 @@ impl NodeService {
         self.reach_of_entries(record, last_seqs).await
     }
 
-    /// Which members hold these logs up to these entries.
+    /// Returns which members have each log up to the given sequence number.
     pub(super) async fn reach_of_entries(
         &self,
         record: RecordId,
@@ -61,7 +61,7 @@ impl NodeService {
         Ok(Reach { id: record, members })
     }
 
-    /// The logs that a record and its parts stand in, each with the place of its last entry there.
+    /// Returns the logs that contain a record or its parts, each with the sequence number of the last such entry.
     async fn last_entries_of(&self, record: RecordId) -> Result<BTreeMap<LogId, Seq>, ServiceError> {
         self.read(move |inner| {
             let snapshot = inner.shared.views.reader.snapshot()?;
@@ -82,7 +82,8 @@ impl NodeService {
     }
 }
 
-/// How far a record has come to a node. `logs` are those that it stands in, each with the place of its last entry.
+/// Computes a record's delivery state for one node. `logs` has one element per log of the record, with the sequence
+/// number of the record's last entry in it.
 fn delivery(node: &NodeStatus, logs: &[(Seq, LogReach)]) -> NodeReach {
     let has_entries = |reach: &LogReach| reach.holders.contains(&node.node);
     let missing_count = |(seq, reach): &(Seq, LogReach)| {
@@ -129,7 +130,7 @@ mod tests {
         }
     }
 
-    /// A log with its last entry of the record at this place, of which the node is known to hold so many entries.
+    /// Returns a log in which the record's last entry is `seq` and the node's reported height is `height`.
     fn log(seq: u64, height: Option<u64>) -> (Seq, LogReach) {
         let holders: BTreeSet<NodeKey> = height.filter(|height| *height > seq).map(|_| NODE).into_iter().collect();
         let heights = height.map(|height| (NODE, height)).into_iter().collect();

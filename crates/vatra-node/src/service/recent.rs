@@ -1,4 +1,4 @@
-//! The newest events, kept in memory so that followers at the end of the stream never read the disk.
+//! In-memory cache of the newest events, so that subscribers at the end of the stream never read from disk.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -7,18 +7,18 @@ use std::sync::{PoisonError, RwLock};
 use vatra_model::Position;
 use vatra_stream::{EventType, StoredEvent};
 
-/// Events kept: as many as the stream's ring, which is fed from here, holds.
+/// Maximum number of cached events. This matches the size of the stream's ring buffer, which is filled from this cache.
 const EVENTS_MAX: usize = 4_096;
-/// Bytes of views kept.
+/// Maximum total size of the cached views.
 const BYTES_MAX: usize = 16 << 20;
 
-/// A window at the end of the stream.
+/// A sliding window over the end of the event stream.
 #[derive(Default)]
 pub(crate) struct RecentEvents {
     window: RwLock<Window>,
-    /// What was told up to here may read otherwise since.
+    /// Position up to which previously emitted events may be stale because of a retraction.
     stale_to: AtomicU64,
-    /// A reader may have got views from the store that are as new as this position.
+    /// Position of the newest views that any subscriber may have read from the store.
     store_read_at: AtomicU64,
 }
 
@@ -26,17 +26,17 @@ pub(crate) struct RecentEvents {
 struct Window {
     events: VecDeque<StoredEvent>,
     bytes: usize,
-    /// Everything after this position is in the window.
+    /// Position after which every event is in the window.
     after: Position,
 }
 
 impl RecentEvents {
-    /// An empty window at the end of the stream.
+    /// Creates an empty window at stream position `end`.
     pub(crate) fn starting_at(end: Position) -> RecentEvents {
         RecentEvents { window: RwLock::new(Window { after: end, ..Window::default() }), ..RecentEvents::default() }
     }
 
-    /// Adds events that have become durable, in order.
+    /// Appends durable events in stream order, evicting the oldest ones if a limit is exceeded.
     pub(crate) fn add(&self, events: Vec<StoredEvent>) {
         let mut window = self.window.write().unwrap_or_else(PoisonError::into_inner);
         for event in events {
@@ -50,7 +50,7 @@ impl RecentEvents {
         }
     }
 
-    /// Events up to a position are read from the store from now on: some have lost their effect.
+    /// Evicts the events up to `at` because some of them were retracted. They are read from the store from now on.
     pub(crate) fn invalidate_to(&self, at: Position) {
         let mut window = self.window.write().unwrap_or_else(PoisonError::into_inner);
         let count = window.events.partition_point(|event| event.position <= at);
@@ -60,25 +60,26 @@ impl RecentEvents {
         self.stale_to.store(at.0, Ordering::Release);
     }
 
-    /// Up to where what was told may read otherwise since.
+    /// Returns the position up to which previously emitted events may be stale.
     pub(crate) fn stale_to(&self) -> Position {
         Position(self.stale_to.load(Ordering::Acquire))
     }
 
-    /// Events were read from the store when this was its last position.
+    /// Records that events were read from the store while its last position was `last`.
     pub(crate) fn record_store_read(&self, last: Position) {
         self.store_read_at.fetch_max(last.0, Ordering::AcqRel);
     }
 
-    /// The store's last position when events were last read from it.
+    /// Returns the store's last position at the time of the most recent read from it.
     pub(crate) fn store_read_at(&self) -> Position {
         Position(self.store_read_at.load(Ordering::Acquire))
     }
 
-    /// Events after a position, `None` if they must be read from the store.
+    /// Returns up to `limit` events following the position `after`, or `None` if they must be read from the store.
     ///
-    /// The store gives each event its record's present view, while the window has the view of the event's own time. A reader
-    /// that comes from the store must not see a record go back (S6), so no view here is older than what the store has shown.
+    /// The store attaches a record's current view to each event, whereas the window has the view as of that event. A
+    /// subscriber that switches from the store to the window must not see a record regress (guarantee S6), so views are
+    /// replaced by the newest one that the store may have returned.
     pub(crate) fn after(&self, after: Position, limit: usize) -> Option<Vec<StoredEvent>> {
         let window = self.window.read().unwrap_or_else(PoisonError::into_inner);
         if after < window.after {
@@ -88,7 +89,7 @@ impl RecentEvents {
         let mut events: Vec<StoredEvent> = window.events.range(from..).take(limit).cloned().collect();
         let store_read_at = self.store_read_at();
         if !events.is_empty() && window.events.back()?.position < store_read_at {
-            // A commit is in the store a moment before its events are here.
+            // A commit is visible in the store shortly before its events reach the window.
             return None;
         }
         let newest: HashMap<_, _> = window

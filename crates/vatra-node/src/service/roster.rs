@@ -1,4 +1,4 @@
-//! The contacts of this node's member, for the doctor's rules about their dates.
+//! Roster queries for the doctor's contact rules and for the duty report.
 
 use std::collections::HashMap;
 use std::sync::PoisonError;
@@ -10,10 +10,10 @@ use vatra_model::{MemberCode, RecordKind};
 use super::Inner;
 use crate::health::RosterContact;
 
-/// Contacts of a member that are looked at, the newest first: more than any roster has.
+/// Maximum number of contacts examined per member, newest first. This exceeds the size of any realistic roster.
 const CONTACTS_MAX: usize = 2_000;
 
-/// Those of this node's member that a caller with this clearance may know of.
+/// Returns the dates of this member's active contacts within `clearance`.
 pub(super) fn contacts(inner: &Inner, clearance: Tlp) -> anyhow::Result<Vec<RosterContact>> {
     let own = views(inner, clearance, Some(inner.member))?.into_iter().map(|contact| RosterContact {
         record: contact.id,
@@ -25,7 +25,7 @@ pub(super) fn contacts(inner: &Inner, clearance: Tlp) -> anyhow::Result<Vec<Rost
     Ok(own.collect())
 }
 
-/// Contacts that are there, of one member or of all, as far as a caller with this clearance may know of them.
+/// Returns the active contacts within `clearance`, for `owner` or for all members.
 pub(super) fn views(inner: &Inner, clearance: Tlp, owner: Option<MemberCode>) -> anyhow::Result<Vec<ContactView>> {
     let listing = inner.shared.listing.read().unwrap_or_else(PoisonError::into_inner);
     let is_requested = |row: &&vatra_projection::listing::ListRow| {
@@ -46,7 +46,7 @@ pub(super) fn views(inner: &Inner, clearance: Tlp, owner: Option<MemberCode>) ->
     let mut contacts = Vec::new();
     for record in records {
         let Some(View::Contact(contact)) = inner.shared.views.view(&snapshot, record)? else { continue };
-        // It may have changed since it was listed.
+        // The contact may have changed since the listing was read.
         if contact.status == ContactStatus::Active && contact.tlp <= clearance {
             contacts.push(*contact);
         }

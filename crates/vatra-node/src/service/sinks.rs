@@ -1,7 +1,7 @@
-//! Runs the site's sinks while that is this node's turn, and has the site note how far they have come.
+//! Sink scheduling: runs the site's sinks on one node and checkpoints their progress in the site's replicated state.
 //!
-//! The leader of the site's group delivers. Alerts never wait for a quorum, so without a leader the first of the nodes that
-//! reach each other does; a receiver may then get events twice (ADR 0055).
+//! The Raft leader normally delivers. Alerts must never wait for a quorum, so if there is no leader, the first of the
+//! mutually reachable nodes delivers instead. A receiver may then get duplicate events (ADR 0055).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,21 +17,23 @@ use vatra_stream::{Cursor, Filter, Hub, ResumePoint, Start};
 use super::NodeService;
 use super::subscriptions::{report, settings};
 
-/// Time between looks at who leads.
+/// Interval between leadership checks.
 const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(200);
-/// A site that has had no leader for so long will not have one soon.
+/// Time without a leader after which an election is no longer expected soon.
 const LEADERLESS_AFTER: Duration = Duration::from_secs(3);
-/// Time between notes of a sink's place: so much is delivered again after a crash.
+/// Interval between checkpoints of a sink's cursor. Events since the last checkpoint are delivered again after a crash.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
-/// Each note is a write to the disk, so many sinks take longer.
+/// Maximum checkpoint rate across all sinks. Each checkpoint is a disk write, so the interval grows with the number of
+/// sinks.
 const CHECKPOINTS_PER_SECOND: usize = 20;
-/// Time between notes while a sink only passes over what does not match.
+/// Interval between checkpoints while a sink only skips events that do not match its filter.
 const IDLE_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(30);
-/// Time before a sink that could not start, or not read, is tried again.
+/// Delay before restarting a sink that failed to start or to read events.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 impl NodeService {
-    /// Never returns; the sinks end when it is dropped.
+    /// Starts and stops sinks as leadership and subscriptions change. Never returns; dropping the future stops the
+    /// sinks.
     pub(crate) async fn run_sinks(self, hub: Hub) {
         let (site, me) = (&self.inner.shared.site, self.inner.config.borrow().certificate.certificate().key);
         let (mut changes, mut leader_seen_at) = (site.subscription_changes(), Instant::now());
@@ -46,7 +48,7 @@ impl NodeService {
                 None => !running.is_empty(),
             };
             let has_any = site.subscriptions(|all| {
-                // No two have the same generation.
+                // A generation identifies one version of one subscription, so a changed subscription gets a new task.
                 let mut stale = std::mem::take(&mut running);
                 for (name, subscription) in
                     all.iter().filter(|(_, subscription)| should_deliver && subscription.paused.is_none())
@@ -65,7 +67,7 @@ impl NodeService {
                 !all.is_empty()
             });
             while tasks.try_join_next().is_some() {}
-            // Either way it is time for the next look.
+            // Check again after either a change or the timeout.
             let _ = timeout(if has_any { LEADER_CHECK_INTERVAL } else { LEADERLESS_AFTER }, changes.changed()).await;
         }
     }
@@ -138,7 +140,7 @@ impl NodeService {
             let current = progress.borrow_and_update().clone();
             let has_changed = (current.delivered, &current.report) != (saved.delivered, &saved.report);
             let is_due = has_changed || (current != saved && saved_at.elapsed() >= IDLE_CHECKPOINT_INTERVAL);
-            // What the site cannot note now, it notes after the stream's next checkpoint.
+            // A failed checkpoint is retried after the stream next reports progress.
             if is_due
                 && self
                     .save_progress(name, generation, current.position, serde_json::json!(current.report).to_string())

@@ -1,4 +1,4 @@
-//! What callers ask of the site: claims of alerts, and how its group is.
+//! API operations on the site's Raft group: alert claims and group status.
 
 use vatra_api::{Claim, ClaimRequest, ServiceError, ServiceErrorKind, SiteGroup, SiteMember};
 use vatra_model::RecordId;
@@ -30,7 +30,7 @@ impl NodeService {
         }
     }
 
-    /// The site's Raft group as this node sees it.
+    /// Returns this node's view of the site's Raft group.
     pub(super) fn site_group(&self) -> SiteGroup {
         let (group, trust) = (self.inner.shared.site.status(), self.trust());
         let members = group.members.iter().map(|&(key, votes)| SiteMember {
@@ -44,7 +44,7 @@ impl NodeService {
     }
 }
 
-/// A claim as callers see it.
+/// Converts a claim to its API representation.
 pub(super) fn api_claim(claim: vatra_site::Claim) -> Claim {
     let vatra_site::Claim { by, node, since, until, token } = claim;
     Claim { by, node, since, until, token }

@@ -1,4 +1,4 @@
-//! The stream's source: recent events from memory, older ones from the store.
+//! The event source for subscriptions: recent events come from memory, and older ones from the store.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -16,24 +16,25 @@ use vatra_stream::{EventBatch, EventSource, EventType, NodeChangeCounts, StoreId
 
 use crate::service::recent::RecentEvents;
 
-/// Rows that are read at once where only their places count.
+/// Number of stream rows per read when only their positions are needed.
 const PAGE_ROWS: usize = 4_096;
-/// Stretches that one reader's past may fall into; the last then goes on to the end, and it hears some things again.
+/// Maximum number of missed ranges per subscriber. Beyond this, the last range is extended, so the subscriber receives
+/// some duplicates.
 const RANGES_MAX: usize = 65_536;
 
-/// Finds out what a reader from another node has not heard.
+/// Builder for the stream ranges that a subscriber has missed when it resumes from another node's cursor.
 #[derive(Default)]
 struct MissedRanges {
     ranges: Vec<(Position, Position)>,
-    /// Notices since the last entry that the reader has.
+    /// Notices since the last entry that the subscriber has received.
     notices: Vec<Position>,
 }
 
 impl MissedRanges {
     fn add(&mut self, position: Position, is_received: bool, is_notice: bool) {
         match (is_received, is_notice) {
-            // Each node tells what expires by itself, at its own place. What came here before an entry that the reader has was
-            // told there before it too.
+            // Each node emits expiry notices independently, at its own positions. A notice that precedes a received
+            // entry here is assumed to have preceded it on the other node too.
             (true, true) => self.notices.push(position),
             (true, false) => self.notices.clear(),
             (false, _) => {
@@ -63,7 +64,7 @@ impl MissedRanges {
     }
 }
 
-/// What subscribers read.
+/// The node's implementation of [`EventSource`].
 pub(crate) struct NodeEvents {
     pub(crate) store_id: StoreId,
     pub(crate) views: Arc<Views>,
@@ -96,12 +97,14 @@ impl EventSource for NodeEvents {
     fn events_after(&self, after: Position, limit: usize) -> Result<EventBatch, ReadError> {
         let durable = *self.durable.borrow();
         if let Some(events) = self.recent.after(after, limit) {
-            // Events are added before `durable` tells of them; what lies beyond is told by the next call.
+            // Events enter the cache before `durable` announces them, so the next call returns anything beyond this
+            // end.
             let end = events.last().map_or(durable.max(after), |event| event.position);
             return Ok(EventBatch { events, end });
         }
         let (events, end) = match self.views.events(after, limit) {
-            // The disk began or ceased to fail just then: that ends no stream.
+            // The engine was reopened during the read because the disk failed or recovered. Retry rather than end the
+            // stream.
             Err(ReadError::Engine(EngineError::Reopened)) => self.views.events(after, limit)?,
             read => read?,
         };
@@ -126,7 +129,7 @@ impl EventSource for NodeEvents {
         let mut events = Vec::new();
         for row in rows {
             let (latest, _) = self.views.events(Position(row.latest.0.saturating_sub(1)), 1)?;
-            // To whoever was told of another alert about the item, this one is new.
+            // The subscriber has only seen another alert about this item, so present this one as newly created.
             events.extend(latest.into_iter().filter(|event| event.record == row.record).map(|event| StoredEvent {
                 position: at,
                 event_type: EventType::AlertCreated,
@@ -200,7 +203,7 @@ mod tests {
 
     #[test]
     fn missed_ranges_cover_missing_entries_and_trailing_notices() {
-        // A letter for each row: `h`eld, `l`acking, `n`otice of an entry that is held.
+        // One letter per row: `h` is a received entry, `l` a missing entry, and `n` a notice for a received entry.
         let ranges = |rows: &str| {
             let mut missed = MissedRanges::default();
             for (position, row) in (1..).zip(rows.chars()) {

@@ -1,4 +1,4 @@
-//! What the node says about itself and others.
+//! The node status report: store, links, incarnations and replication lag.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::PoisonError;
@@ -21,7 +21,7 @@ use crate::health;
 use crate::runtime::links::Disconnect;
 use crate::runtime::peer_policy;
 
-/// How often who waits for the driver looks whether that waits for its disk.
+/// Interval at which a request that is waiting for the driver checks for a stalled disk.
 const STALL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 impl NodeService {
@@ -31,7 +31,7 @@ impl NodeService {
         loop {
             match tokio::time::timeout(STALL_CHECK_INTERVAL, &mut response).await {
                 Ok(response) => return response.map_err(|_| shutdown_error()),
-                // The driver may have to wait for minutes.
+                // The driver can be blocked on the disk for minutes, so fail instead of waiting.
                 Err(_) => self.inner.shared.disk.check()?,
             }
         }
@@ -101,7 +101,7 @@ impl NodeService {
         }
     }
 
-    /// Links that are up, and those of configured peers that are not.
+    /// Returns the status of all established links and of the links to configured peers that are down.
     pub(super) fn links(&self, replica: &ReplicaStatus) -> Vec<LinkStatus> {
         let trust = self.inner.shared.trust.read().unwrap_or_else(PoisonError::into_inner).clone();
         let live: BTreeMap<NodeKey, LinkInfo> =
@@ -113,7 +113,7 @@ impl NodeService {
         let status = |node: NodeKey| {
             let certificate = trust.node(&node)?;
             let link = live.get(&node);
-            // A link carries entries once hellos were exchanged.
+            // A link carries entries only after the hello exchange.
             let up = link.filter(|_| greeted.contains(&node));
             let disconnect = self.inner.shared.links.last_disconnect(&node);
             Some(LinkStatus {
@@ -134,7 +134,7 @@ impl NodeService {
         nodes.into_iter().filter_map(status).collect()
     }
 
-    /// The nodes that this one wants to be linked with.
+    /// Returns the nodes that this node tries to keep links to.
     pub(super) fn wanted_peers(&self) -> Vec<NodeKey> {
         let config = self.inner.config.borrow().clone();
         let mut peers: Vec<NodeKey> = config.peer_keys().collect();
@@ -145,13 +145,14 @@ impl NodeService {
         peers
     }
 
-    /// Why there is no link to a node: what the last dial came to, or how the last link ended.
+    /// Returns the reason why there is no link to `node`: its rejection of this node, the last dial error, or the
+    /// reason why the last link closed.
     pub(super) fn link_down_reason(&self, node: NodeKey, disconnect: Option<Disconnect>) -> Option<String> {
         let rejection = self.inner.shared.links.rejected_by(&node).map(|rejection| rejection.reason);
         rejection.or_else(|| self.inner.mesh.failed_dial(node)).or(disconnect.map(|disconnect| disconnect.reason))
     }
 
-    /// When any node of a member was last heard of.
+    /// Returns the time at which any node of `member` was last seen.
     pub(super) async fn query_last_seen(&self, member: MemberCode) -> Result<Option<WallMs>, ServiceError> {
         let (replica, _) = self.replica_status().await?;
         Ok(self.last_seen(&replica, member))
@@ -197,7 +198,7 @@ pub(super) fn wall_ms(at: SystemTime) -> WallMs {
     WallMs(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
 }
 
-/// Bytes in and out.
+/// Returns the bytes received and sent on a link.
 fn traffic(link: &LinkInfo) -> (u64, u64) {
     link.lanes.iter().fold((0, 0), |(received, sent), lane| (received + lane.received_bytes, sent + lane.sent_bytes))
 }

@@ -1,4 +1,4 @@
-//! Named subscriptions: their settings and places in the site's state.
+//! Named subscriptions, whose settings and cursors are kept in the site's replicated state.
 
 use std::collections::BTreeMap;
 use std::sync::{MutexGuard, PoisonError};
@@ -17,7 +17,8 @@ use super::{NodeService, shutdown_error, store_read_error};
 use crate::runtime::clock::wall;
 use crate::site::StreamPoint;
 
-/// Settings that this version cannot read name no token and no sink, so nothing is delivered by them.
+/// Decodes a subscription's settings. Settings that this version cannot parse have no token and no sink, so nothing is
+/// delivered.
 pub(super) fn settings(subscription: &Subscription) -> SubscriptionRequest {
     serde_json::from_str(&subscription.settings).unwrap_or_default()
 }
@@ -67,10 +68,11 @@ impl Subscriptions for NodeService {
         name: String,
         start: Start,
     ) -> Result<OpenedSubscription, ServiceError> {
-        // A known one needs no quorum: a place that is out of date only repeats events.
+        // Opening an existing subscription needs no quorum, because a stale cursor only repeats events.
         let subscription = match self.find_subscription(&name) {
             Ok(existing) => existing,
-            // Who shows a cursor has followed it before: added anew, it would have lost its filter and its place.
+            // A client that presents a cursor has used this subscription before. Recreating it would silently lose its
+            // filter and position.
             Err(not_found) if !matches!(start, Start::Now | Start::Beginning) => {
                 let site = &self.inner.shared.site;
                 let is_synced = site.status().leader.is_some() && site.read(|state| state.founded.is_some());
@@ -102,7 +104,7 @@ impl Subscriptions for NodeService {
         self.opened().insert(name.clone(), generation);
         let start = self.start_at(&subscription.place);
         let changed = Box::pin(async move {
-            // This node may hear of a new subscription a moment after the leader has answered.
+            // A new subscription may reach this node shortly after the leader has confirmed it.
             let (mut changes, mut was_present) = (site.subscription_changes(), false);
             loop {
                 let present = site.subscriptions(|all| all.get(&name).map(|existing| existing.generation));
@@ -175,7 +177,8 @@ impl NodeService {
         progress.cursor.parse::<Cursor>().ok().filter(|cursor| cursor.store == self.inner.store_id)
     }
 
-    /// Where a subscription goes on at this node. Without a place that it understands the stream says so, and begins anew.
+    /// Returns the point at which a subscription resumes on this node. If its cursor is unusable, the stream reports
+    /// the loss and starts again.
     pub(super) fn start_at(&self, progress: &StreamPosition) -> Start {
         let portable = progress.portable.as_ref().filter(|_| self.local_cursor(progress).is_none());
         portable.unwrap_or(&progress.cursor).parse().map_or_else(Start::InvalidCursor, Start::After)
@@ -189,7 +192,7 @@ impl NodeService {
         }
     }
 
-    /// How far this node holds all logs now.
+    /// Returns the current end of the stream and the log heights that it covers.
     async fn current_point(&self) -> Result<StreamPoint, ServiceError> {
         let response = self.inner.shared.query(|core, _| core.position_and_heights()).ok_or_else(shutdown_error)?;
         let (position, heights) =
@@ -197,7 +200,7 @@ impl NodeService {
         Ok(StreamPoint { position, heights })
     }
 
-    /// How far it held them before a time, or at its beginning.
+    /// Returns the stream point just before `since`, or the start of the stream if `since` is `None`.
     async fn point_before(&self, since: Option<WallMs>) -> Result<StreamPoint, ServiceError> {
         let Some(since) = since else { return Ok(StreamPoint::default()) };
         let now = self.current_point().await?;
@@ -245,7 +248,7 @@ impl NodeService {
     async fn acknowledge(&self, caller: &Caller, name: &str, cursor: Cursor) -> Result<Subscription, ServiceError> {
         let subscription = self.find_subscription(name)?;
         check_owner(caller, &subscription)?;
-        // Two that read under one name, or an answer that was late, never move it back.
+        // Never move the cursor backwards, even with two consumers under one name or a delayed acknowledgement.
         if self.local_cursor(&subscription.place) >= Some(cursor) {
             return Ok(subscription);
         }
@@ -253,7 +256,7 @@ impl NodeService {
         self.save_progress(name, generation, cursor.position, String::new()).await
     }
 
-    /// Has the site note that everything up to a position of this store is delivered.
+    /// Records in the site's state that all events up to `position` of this store have been delivered.
     pub(super) async fn save_progress(
         &self,
         name: &str,
@@ -295,7 +298,8 @@ fn encode_settings(request: &SubscriptionRequest) -> Result<String, ServiceError
         .with_remedy("use fewer certificates or filter conditions"))
 }
 
-/// Whoever could move another's place could make it miss alerts.
+/// Checks that the subscription belongs to the client's token. A client that could move another's cursor could make it
+/// miss alerts.
 fn check_owner(caller: &Caller, subscription: &Subscription) -> Result<(), ServiceError> {
     if settings(subscription).token.as_deref() == Some(caller.name()) {
         return Ok(());

@@ -1,8 +1,9 @@
-//! How far named subscriptions have come, in a form that the site's other nodes understand.
+//! Portable cursors, which let a named subscription resume on another node of the site.
 //!
-//! A position means nothing elsewhere. What this node held at a moment, log by log, does: whoever has heard all up to the
-//! position of that moment has those entries. So with each acknowledgement such a moment is noted, and told with the first
-//! later one that has reached it.
+//! A stream position is meaningless on another node, but log heights (a version vector) are not: a subscriber that has
+//! consumed the stream up to some position has received every entry that the node stored at that point. On an
+//! acknowledgement, the node records its current position and heights. It publishes those heights with the first later
+//! acknowledgement that reaches that position.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -11,7 +12,7 @@ use vatra_model::{LogId, Position};
 use vatra_site::{CURSOR_BYTES_MAX, SUBSCRIPTIONS_MAX};
 use vatra_stream::ResumePoint;
 
-/// Entries of each log that this node held when its stream ended at a position.
+/// A stream position and the log heights that this node had when its stream ended there.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct StreamPoint {
     pub(crate) position: Position,
@@ -19,19 +20,20 @@ pub(crate) struct StreamPoint {
 }
 
 impl StreamPoint {
-    /// As a portable cursor, unless there are too many logs for one.
+    /// Encodes the heights as a portable cursor. Returns `None` if there are too many logs to fit.
     pub(crate) fn portable(&self) -> Option<String> {
         let text = ResumePoint::Portable(self.heights.clone()).to_string();
         (text.len() <= CURSOR_BYTES_MAX).then_some(text)
     }
 }
 
-/// The moment that each reader has not reached yet.
+/// For each subscription, the recorded stream point that it has not reached yet.
 #[derive(Default)]
 pub(crate) struct PortableCursors(Mutex<BTreeMap<String, StreamPoint>>);
 
 impl PortableCursors {
-    /// A reader has heard everything up to a position; `now` is the present moment. What every node understands of that.
+    /// Records that `reader` has consumed the stream up to `at`, while the stream ends at `now`. Returns a portable
+    /// cursor if the subscription has reached a recorded point.
     pub(crate) fn advance(&self, reader: &str, at: Position, now: StreamPoint) -> Option<String> {
         let mut points = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if at >= now.position {

@@ -1,4 +1,4 @@
-//! What the agreement of a site needs of its node: the other nodes, the way to them, and rows of the store.
+//! The node's implementation of the site's `Host` trait: sibling discovery, message transport and storage.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -20,10 +20,10 @@ use crate::runtime::ingest::SharedTrust;
 use crate::runtime::links::{Links, encode};
 use crate::runtime::mailbox::{Mailbox, Urgency, Weight};
 
-/// The node behind a site.
+/// The node resources that the site's Raft group uses.
 pub(crate) struct SiteHost {
     pub(crate) me: NodeCertificate,
-    /// Where this node listens.
+    /// This node's transport listen address.
     pub(crate) listen: SocketAddr,
     pub(crate) mailbox: Arc<Mailbox<DriverInput>>,
     pub(crate) trust: SharedTrust,
@@ -33,7 +33,7 @@ pub(crate) struct SiteHost {
     pub(crate) packer: Mutex<Packer>,
 }
 
-/// Whether a node belongs to the same site.
+/// Returns whether `other` is a different node in the same site.
 pub(crate) fn is_sibling(me: &NodeCertificate, other: &NodeCertificate) -> bool {
     (other.member, &other.site) == (me.member, &me.site) && other.key != me.key
 }
@@ -44,7 +44,7 @@ impl SiteHost {
     }
 }
 
-/// Whether a node has got another key since.
+/// Returns whether a newer certificate exists for the same node name.
 fn is_replaced(trust: &Trust, node: &NodeCertificate) -> bool {
     trust.nodes().any(|other| {
         (other.member, &other.site, &other.node) == (node.member, &node.site, &node.node) && other.serial > node.serial
@@ -89,7 +89,8 @@ impl Host for SiteHost {
 
     fn rows(&self) -> Result<Vec<Row>, String> {
         let page = self.reader.site_rows().map_err(|error| error.to_string())?;
-        // A value that cannot be read makes the whole unreadable, and its key is deleted with the others.
+        // Return a corrupt row with an empty value. The site then treats its whole state as unreadable and deletes this
+        // key with the others.
         let corrupt = page.corrupt.into_iter().map(|corruption| (corruption.key, Vec::new()));
         Ok(page.rows.into_iter().chain(corrupt).collect())
     }
@@ -99,7 +100,7 @@ impl Host for SiteHost {
         if let Err(DriverInput::WriteSiteRows { done, .. }) =
             self.mailbox.try_post(Urgency::Control, Weight::SMALL, item)
         {
-            // Who waits for it hears of a closed channel if it has gone.
+            // The receiver may already have been dropped.
             let _ = done.send(Err("the node is overloaded or stopping".to_owned()));
         }
     }

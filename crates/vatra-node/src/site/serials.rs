@@ -1,5 +1,7 @@
-//! Serial numbers for alerts that are made here, such as `UA-2026-000142`. The site gives them out in blocks, so that no
-//! alert waits for one; what is made while there is none gets its number later, by an edit of its own.
+//! Serial numbers for locally created alerts, such as `UA-2026-000142`.
+//!
+//! The node leases numbers from the site in blocks, so that publishing does not wait for consensus. An alert that is
+//! created while no number is available gets one later, through a separate edit.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -22,46 +24,46 @@ use crate::runtime::clock::wall;
 use crate::runtime::driver::{DriverHandle, DriverInput};
 use crate::runtime::mailbox::{Urgency, Weight};
 
-/// Numbers of the smallest block: what a start leaves unused.
+/// Minimum block size. A restart wastes the unused rest of a block.
 const BLOCK_MIN: u32 = 16;
-/// Numbers of the largest.
+/// Maximum block size.
 const BLOCK_MAX: u32 = 16_384;
-/// A block that is used up sooner is followed by a larger one.
+/// Target lifetime of a block. If a block is used up sooner, the next one is twice as large.
 const BLOCK_TARGET_LIFETIME: Duration = Duration::from_secs(10);
-/// Time that a group of alerts waits for enough numbers.
+/// Maximum time that a group of alerts waits for enough numbers.
 const GROUP_TIMEOUT: Duration = Duration::from_millis(200);
-/// Time that the start of a site's only node waits for its first numbers.
+/// Maximum time that the only node of a site waits for its first block at startup.
 const STARTUP_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Alerts without a number that are remembered; others wait for the next start.
+/// Maximum number of queued unnumbered alerts. Further alerts are left to the scan at the next start.
 const UNNUMBERED_MAX: usize = 100_000;
-/// Changes, back from the newest, among which a start looks for alerts without a number.
+/// Number of recent changes that are scanned for unnumbered alerts at startup.
 const STARTUP_SCAN_ROWS: usize = 10_000;
-/// Alerts that get their number together.
+/// Number of alerts that are numbered in one call.
 const NUMBERING_BATCH: usize = 64;
-/// Time before the site or the store is asked again after it could not.
+/// Delay before retrying a failed lease or write.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// Time between looks at the year.
+/// Interval between checks for a change of year.
 const YEAR_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The numbers at hand.
+/// Allocator that issues serial numbers from leased blocks.
 pub(crate) struct SerialNumbers {
     site: Arc<Site>,
-    /// What stands before and after the year.
+    /// The text before and after the year: the member code and the optional site name.
     prefix: (String, String),
     pool: Mutex<Pool>,
-    /// More numbers are needed, or there are alerts without one.
+    /// Signalled when more numbers are needed or an alert is waiting for one.
     wanted: Notify,
-    /// There are more numbers.
+    /// Signalled when a new block has been leased.
     refilled: Notify,
 }
 
 #[derive(Default)]
 struct Pool {
-    /// The group that gave them out, and their year: others are worth nothing.
+    /// The Raft group and the year for which the blocks were leased. The blocks are invalid once either changes.
     origin: (Option<(WallMs, u64)>, u16),
     blocks: VecDeque<Range<u64>>,
-    /// Numbers of the next block.
+    /// Size of the next block.
     block_size: u32,
     leased_at: Option<Instant>,
     unnumbered: VecDeque<RecordId>,
@@ -72,7 +74,7 @@ impl Pool {
         self.blocks.iter().map(|block| block.end - block.start).sum()
     }
 
-    /// Whether it is time for the next block.
+    /// Returns whether the next block should be leased.
     fn is_low(&self) -> bool {
         self.remaining() <= u64::from(self.block_size / 2)
     }
@@ -84,7 +86,7 @@ impl Pool {
     }
 }
 
-/// The year of a time and the minute in it, both in UTC.
+/// Returns the UTC year of `at` and the minute within that year.
 pub(crate) fn year_and_minute(at: WallMs) -> (u16, u64) {
     let timestamp = i64::try_from(at.0).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok()).unwrap_or_default();
     let time = TimeZone::UTC.to_datetime(timestamp);
@@ -95,7 +97,7 @@ pub(crate) fn year_and_minute(at: WallMs) -> (u16, u64) {
 impl SerialNumbers {
     pub(crate) fn new(site: Arc<Site>, me: &NodeCertificate) -> SerialNumbers {
         let member = me.member.to_string();
-        // A member with several sites counts in each of them.
+        // Each site has its own counter, so include the site name unless it equals the member code.
         let name = me.site.to_uppercase();
         let after = if name == member { String::new() } else { format!("{name}-") };
         let pool = Pool { block_size: BLOCK_MIN, ..Pool::default() };
@@ -112,12 +114,12 @@ impl SerialNumbers {
         self.pool.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The group that gives out numbers, and the year.
+    /// Returns the identity of the site's Raft group and the current year.
     fn origin(&self, now: WallMs) -> (Option<(WallMs, u64)>, u16) {
         (self.site.read(|state| state.founded), year_and_minute(now).0)
     }
 
-    /// A number for this moment, if there is one.
+    /// Takes and formats the next serial number, if one is available.
     fn next_serial(&self, now: WallMs) -> Option<String> {
         let origin = self.origin(now);
         let mut pool = self.pool();
@@ -131,15 +133,16 @@ impl SerialNumbers {
         Some(format!("{}-{}-{}{:06}", self.prefix.0, origin.1, self.prefix.1, number?))
     }
 
-    /// Sees to it that there are numbers for a group of alerts, unless that takes longer than a moment.
+    /// Waits briefly until `count` numbers are available for a group of alerts.
     pub(crate) async fn reserve(&self, count: usize) {
-        // Alerts never wait for a quorum.
+        // Alerts never wait for a quorum to return.
         if self.site.status().has_quorum {
             self.wait_for(count, GROUP_TIMEOUT).await;
         }
     }
 
-    /// Waits for the first numbers where they depend on this node's disk alone, so that the first alert has one.
+    /// Waits for the first block if this is the site's only node, so that the first alert gets a number. The lease then
+    /// depends only on the local disk.
     pub(crate) async fn wait_for_first_block(&self) {
         if self.site.is_alone() {
             self.wait_for(1, STARTUP_TIMEOUT).await;
@@ -150,6 +153,7 @@ impl SerialNumbers {
         let count = u32::try_from(count).unwrap_or(BLOCK_MAX).min(BLOCK_MAX / 2);
         let enough = async {
             loop {
+                // Register before checking the pool, so that a lease in between is not missed.
                 let refilled = self.refilled.notified();
                 {
                     let mut pool = self.pool();
@@ -162,11 +166,11 @@ impl SerialNumbers {
                 refilled.await;
             }
         };
-        // Those for which there is none get theirs later.
+        // After a timeout, the remaining alerts are numbered later.
         let _ = tokio::time::timeout(timeout, enough).await;
     }
 
-    /// Has the site give out more numbers if there are few; `false` if it cannot now.
+    /// Leases another block if the pool is low. Returns `false` if the site cannot grant one now.
     async fn lease(&self, now: WallMs) -> bool {
         let origin = self.origin(now);
         let count = {
@@ -178,7 +182,7 @@ impl SerialNumbers {
         };
         let lease = Command::LeaseSerials { year: origin.1, count, from: 0 };
         let Ok(Outcome::Serials { first }) = self.site.write(lease).await else { return false };
-        // The group may have been founded while the lease waited for it.
+        // The group may have been created while the lease was pending.
         let origin = (origin.0.or(self.origin(now).0), origin.1);
         let mut pool = self.pool();
         if pool.origin != origin {
@@ -193,7 +197,7 @@ impl SerialNumbers {
         true
     }
 
-    /// Keeps numbers at hand, and gives one to what was made without, until the node stops.
+    /// Keeps the pool filled and numbers unnumbered alerts until the node stops.
     pub(crate) async fn run(self: Arc<Self>, node: Arc<DriverHandle>, me: NodeCertificate) {
         let mut has_scanned = false;
         loop {
@@ -203,7 +207,7 @@ impl SerialNumbers {
             }
             if !has_scanned {
                 let (views, own) = (node.views.clone(), me.key);
-                // What cannot be read now has no number until the next start.
+                // If the scan fails, those alerts stay unnumbered until the next start.
                 if let Ok(Ok(records)) = tokio::task::spawn_blocking(move || unnumbered(&views, own)).await {
                     self.pool().unnumbered.extend(records);
                 }
@@ -212,12 +216,12 @@ impl SerialNumbers {
             if self.number_batch(&node).await {
                 continue;
             }
-            // A new year needs new numbers before its first alert.
+            // Wake up periodically, so that a block for a new year is leased before its first alert.
             let _ = tokio::time::timeout(YEAR_CHECK_INTERVAL, self.wanted.notified()).await;
         }
     }
 
-    /// Gives numbers to alerts that have none; whether there is more to do at once.
+    /// Numbers one batch of unnumbered alerts. Returns `false` if there was nothing to do.
     async fn number_batch(&self, node: &DriverHandle) -> bool {
         let (mut ops, mut records) = (Vec::new(), Vec::new());
         while ops.len() < NUMBERING_BATCH {
@@ -239,7 +243,7 @@ impl SerialNumbers {
             Ok(()) => response.await.unwrap_or_default(),
             Err(_) => Vec::new(),
         };
-        // A disk that takes no writes will take them again; an alert that is gone needs no number.
+        // Retry after store failures, which are temporary. Other errors, such as a removed alert, are final.
         let is_retryable = |result: Option<&LocalResult>| {
             matches!(
                 result,
@@ -261,7 +265,7 @@ impl SerialNumbers {
     }
 }
 
-/// Alerts among the newest changes that this node made and that have no number.
+/// Returns the recent alerts that this node created without a serial number, oldest first.
 fn unnumbered(views: &Views, own: NodeKey) -> anyhow::Result<Vec<RecordId>> {
     let snapshot = views.reader.snapshot()?;
     let mut records = Vec::new();

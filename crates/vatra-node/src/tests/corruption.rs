@@ -1,4 +1,4 @@
-//! Stores that bits of have flipped.
+//! Tests of detection and repair of bit flips in the store.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -14,7 +14,7 @@ fn check(dir: &Path) -> FsckOutcome {
     fsck(&NodeConfig::load(dir).expect("lab node configuration loads"), |_, _| ()).expect("store opens")
 }
 
-/// Flips a bit in the middle of every place of the store's file that holds these bytes.
+/// Flips one bit in the middle of every occurrence of `bytes` in the store's files.
 fn flip(dir: &Path, bytes: &[u8]) {
     let mut found = 0;
     for file in std::fs::read_dir(dir.join("store")).expect("store directory exists") {
@@ -33,7 +33,7 @@ fn flip(dir: &Path, bytes: &[u8]) {
     assert!(found > 0, "the bytes to corrupt were not found in the store");
 }
 
-/// A store with alerts, edits, an answer, a cancellation and a contact, closed.
+/// Fills a store with alerts, edits, a response, a cancellation and a contact, then closes it.
 async fn populate_store(dir: &Path) {
     let node = start(dir).await;
     let made = call(&node, (0..20).map(|n| draft(&format!("alert {n}"))).collect()).await;
@@ -63,7 +63,7 @@ async fn fsck_passes_clean_store_and_detects_bit_flip() {
     let dir = lab_directory();
     let ua = dir.path().join("lab/ua-1");
     populate_store(&ua).await;
-    // A restart writes too.
+    // Include the writes of a restart in the check.
     start(&ua).await.stop().await;
     let clean = check(&ua);
     assert!(
@@ -88,7 +88,8 @@ async fn fsck_passes_clean_store_and_detects_bit_flip() {
     assert!(spaces.contains(&Space::Entries), "{:?}", corrupt.report.findings);
 }
 
-/// Damages what `choose` picks of a used store, an entry or something else, and publishes: the new alert must stand in another log.
+/// Corrupts the bytes that `choose` selects from a populated store, and asserts that the next alert is written to a new
+/// log. `is_entry` is whether those bytes are an entry.
 async fn assert_log_is_abandoned(is_entry: bool, choose: impl FnOnce(&vatra_store::Reader, LogId, Vec<u8>) -> Vec<u8>) {
     let dir = lab_directory();
     let ua = dir.path().join("lab/ua-1");
@@ -108,7 +109,7 @@ async fn assert_log_is_abandoned(is_entry: bool, choose: impl FnOnce(&vatra_stor
     node.stop().await;
 }
 
-/// The packed bytes of entries of a closed store's first log.
+/// Returns the packed bytes of the given entries of `log` in a closed store.
 fn packed(dir: &Path, log: LogId, seqs: &[u64]) -> Vec<Vec<u8>> {
     let config = NodeConfig::load(dir).expect("lab node configuration loads");
     let reader = boot::open(&config).expect("store opens").reader();
@@ -124,7 +125,7 @@ async fn corrupt_entries_are_refetched_from_peer() {
     let state = |node: &Node| *node.shared.state.borrow();
     call(&ua, vec![draft("first")]).await;
     wait_until("the nodes are linked", || state(&lt).alerts == 1).await;
-    // Entry 0 opens the log; its row tells heights in steps of 256.
+    // Entry 0 opens the log, and the log row records the height in steps of 256.
     let mut receipt = None;
     for number in 1..300 {
         receipt = call(&ua, vec![draft(&format!("alert {number}"))]).await.remove(0).ok();
@@ -135,11 +136,11 @@ async fn corrupt_entries_are_refetched_from_peer() {
     lt.stop().await;
     ua.stop().await;
 
-    // Some below the height in the row, together and apart, one past it, and the newest.
+    // Corrupt adjacent and isolated entries below the recorded height, one entry above it, and the newest entry.
     for bytes in packed(&lt_dir, log, &[5, 6, 7, 100, 280, 300]) {
         flip(&lt_dir, &bytes);
     }
-    // The writer lost some of its own.
+    // Also corrupt entries on the node that wrote them.
     for bytes in packed(&ua_dir, log, &[50, 51]) {
         flip(&ua_dir, &bytes);
     }
@@ -167,7 +168,7 @@ async fn corrupt_entries_are_refetched_from_peer() {
     }
 }
 
-/// What a subscriber reads after a position until the end, as the store has it.
+/// Reads all events after a position from the store. Returns their change IDs and the end position.
 fn read_events(node: &Node, mut after: Position) -> (Vec<ChangeId>, Position) {
     let mut read = Vec::new();
     loop {
@@ -189,7 +190,7 @@ async fn skipped_events_are_reemitted_after_repair() {
     for number in 0..300 {
         made.push(call(&ua, vec![draft(&format!("alert {number}"))]).await.remove(0).expect("operation succeeds"));
     }
-    // Entry 0 opens the log, so that the fifth alert is in entry 5.
+    // Entry 0 opens the log, so the fifth alert is in entry 5.
     let (record, log) = (made[4].record, made[4].log);
     let patch = vatra_model::draft::AlertPatch::from_json(br#"{"status":"cancelled"}"#).expect("patch is valid");
     call(&ua, vec![LocalOp::PatchAlert { record, patch: Box::new(patch) }])
@@ -207,7 +208,8 @@ async fn skipped_events_are_reemitted_after_repair() {
         flip(&lt_dir, &bytes);
     }
 
-    // Alone, nothing can be mended; the subscriber gets what there is, and its node is restarted before it is linked.
+    // Without a peer, nothing can be repaired. The subscriber reads the intact events, and the node restarts before it
+    // is linked.
     let lt = start(&lt_dir).await;
     let (before, cursor) = read_events(&lt, Position(0));
     assert_eq!((before.len(), cursor), (298, end), "corruption must not block the subscriber");
@@ -238,10 +240,10 @@ async fn skipped_events_are_reemitted_after_repair() {
     );
 }
 
-/// Each record's part of the digest, and when the record came.
+/// The digest item and arrival time of each record.
 type Records = BTreeMap<RecordId, (Vec<u8>, u64)>;
 
-/// What people see of a node: its records and the digest of all.
+/// Returns a node's visible records and its state digest.
 fn visible_state(node: &Node) -> (Records, [u8; 32]) {
     let snapshot = node.shared.views.reader.snapshot().expect("readable");
     let mut records = BTreeMap::new();

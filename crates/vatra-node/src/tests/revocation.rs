@@ -1,4 +1,4 @@
-//! What a revoked key had written before the revocation came is told.
+//! Tests for the report of entries that a revoked key wrote before the revocation arrived.
 
 use vatra_model::charter::{Charter, CharterEpoch, CharterMember, MemberRole, Revocation, SignedEpoch};
 use vatra_model::{EntryHash, LogId, NodeKey, Secret, Seq};
@@ -7,7 +7,7 @@ use super::*;
 use crate::core::boot;
 use crate::maintenance::revoked;
 
-/// A charter of one member that revokes a key from the entry after the third of a log on, or all of it.
+/// Returns a one-member charter that revokes `key`, keeping its entries up to `last_valid`.
 fn charter_revoking(key: NodeKey, last_valid: Vec<(LogId, Seq, EntryHash)>) -> Charter {
     let root = Secret::from_seed(&[1; 32]);
     let member = CharterMember {
@@ -51,7 +51,7 @@ async fn entries_past_revocation_are_listed_with_records() {
         let logs = boot::restore_logs(&reader).expect("readable").logs.into_iter();
         logs.map(|stored| (log, stored.row.descriptor))
     };
-    // Entry 0 opens the log, so that the third alert is in entry 3.
+    // Entry 0 opens the log, so the third alert is in entry 3.
     let third = reader.entry(log, Seq(3)).expect("readable").expect("entry exists");
     let (_, third) = vatra_projection::entry_codec::unpack_header(&third).expect("header decodes");
     let past = revoked::scan(&reader, &charter_revoking(key, vec![(log, Seq(3), third)]), logs()).expect("read");

@@ -1,4 +1,4 @@
-//! What every process tells Prometheus, under the names that its dashboards know.
+//! The standard Prometheus `process_*` metrics.
 
 use std::fs;
 
@@ -7,11 +7,11 @@ use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 
-/// Reads `/proc/self` whenever metrics are asked for; tells nothing where there is none.
+/// Collector that reads `/proc/self` on each scrape. It reports nothing if procfs is unavailable.
 #[derive(Debug)]
 pub(super) struct ProcessCollector;
 
-/// Facts of a process, as Linux has them.
+/// Process statistics from Linux procfs.
 struct ProcessStats {
     cpu_seconds: f64,
     start_seconds: f64,
@@ -25,9 +25,9 @@ struct ProcessStats {
 impl ProcessStats {
     fn read() -> Option<ProcessStats> {
         let stat = fs::read_to_string("/proc/self/stat").ok()?;
-        // The second field is the program's name in brackets, which may contain anything (proc(5)).
+        // Field 2 is the command name in parentheses, which may itself contain spaces and parentheses (proc(5)).
         let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
-        // Numbers of proc(5), which count from 1 and the two fields before.
+        // Use the field numbers of proc(5), which start at 1 and include the two fields skipped above.
         let field = |number: usize| fields.get(number - 3)?.parse::<u64>().ok();
         #[expect(clippy::cast_precision_loss, reason = "rounding is acceptable for a number of seconds")]
         let seconds = |ticks: u64| ticks as f64 / rustix::param::clock_ticks_per_second() as f64;

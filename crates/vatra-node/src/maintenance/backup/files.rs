@@ -1,4 +1,4 @@
-//! The files of a store: copied durably, summed, and put in place of others.
+//! File operations on store directories: durable copying, checksums and atomic replacement.
 
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -10,14 +10,14 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use vatra_store::create_private_dir;
 
-/// Files of a store that belong to the process that has it open, not to the store.
+/// Runtime files of the process that has the store open, which are excluded from copies.
 const RUNTIME_FILES: [&str; 2] = ["LOCK", "ballast"];
-/// Bytes of a file that are read at a time.
+/// Size of the read buffer in bytes.
 const COPY_BUFFER_BYTES: usize = 256 * 1024;
-/// Files that a store may consist of.
+/// Maximum number of files in a store.
 const FILES_MAX: usize = 10_000;
 
-/// A file of a store, and what is in it.
+/// Relative path, size and SHA-256 hash of a store file.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct FileChecksum {
     pub(super) path: PathBuf,
@@ -25,7 +25,7 @@ pub(super) struct FileChecksum {
     sha256: String,
 }
 
-/// Copies the files of a store, durably; gives their sums by path.
+/// Copies and syncs the files of a store. Returns their checksums, sorted by path.
 pub(super) fn copy_store(from: &Path, to: &Path) -> anyhow::Result<Vec<FileChecksum>> {
     let mut files = Vec::new();
     copy_subtree(from, to, Path::new(""), &mut files)?;
@@ -65,7 +65,8 @@ fn copy_file(from: &Path, to: &Path, path: PathBuf) -> anyhow::Result<FileChecks
     Ok(FileChecksum { path, bytes, sha256 })
 }
 
-/// Takes away what a process that had the store open left in it; gives the sums of its files, which are durable.
+/// Removes the runtime files from a closed store, syncs the remaining files and returns their checksums, sorted by
+/// path.
 pub(super) fn finalize_store(store: &Path) -> anyhow::Result<Vec<FileChecksum>> {
     for name in RUNTIME_FILES {
         match fs::remove_file(store.join(name)) {
@@ -81,7 +82,7 @@ pub(super) fn finalize_store(store: &Path) -> anyhow::Result<Vec<FileChecksum>> 
     Ok(files)
 }
 
-/// Sums of the files of a store that was opened, durably.
+/// Syncs the files under `relative` and appends their checksums to `files`.
 fn checksum_subtree(store: &Path, relative: &Path, files: &mut Vec<FileChecksum>) -> anyhow::Result<()> {
     let dir = store.join(relative);
     for item in fs::read_dir(&dir).with_context(|| display_path(&dir))? {
@@ -99,7 +100,7 @@ fn checksum_subtree(store: &Path, relative: &Path, files: &mut Vec<FileChecksum>
     sync(&dir)
 }
 
-/// Bytes of a file and their SHA-256.
+/// Returns the length and the hexadecimal SHA-256 hash of a file.
 fn checksum(mut file: &File) -> io::Result<(u64, String)> {
     let mut hash = Sha256::new();
     let mut buffer = vec![0; COPY_BUFFER_BYTES];
@@ -114,7 +115,9 @@ fn checksum(mut file: &File) -> io::Result<(u64, String)> {
     }
 }
 
-/// Puts the staged store in place in one step where the file system can, and keeps what was there.
+/// Moves `staged` to `target`, atomically if the file system supports `RENAME_EXCHANGE`.
+///
+/// An existing store at `target` is moved to `aside`, and that path is returned.
 pub(super) fn exchange(target: &Path, staged: &Path, aside: &Path) -> anyhow::Result<Option<PathBuf>> {
     let message = || format!("failed to move {} into place at {}", staged.display(), target.display());
     if !target.try_exists().with_context(|| display_path(target))? {
@@ -125,8 +128,8 @@ pub(super) fn exchange(target: &Path, staged: &Path, aside: &Path) -> anyhow::Re
     match renameat_with(CWD, staged, CWD, target, RenameFlags::EXCHANGE) {
         Ok(()) => fs::rename(staged, aside).with_context(message)?,
         Err(_) => {
-            // The file system cannot swap. A crash in between leaves the old store beside an empty place, from where
-            // the command can be given again.
+            // Fall back to two renames. A crash between them leaves the old store at `aside` and no store at `target`,
+            // and the command can be run again.
             fs::rename(target, aside).with_context(message)?;
             fs::rename(staged, target).with_context(message)?;
         }
@@ -135,7 +138,7 @@ pub(super) fn exchange(target: &Path, staged: &Path, aside: &Path) -> anyhow::Re
     Ok(Some(aside.to_owned()))
 }
 
-/// A path beside a store, named after it.
+/// Returns the sibling path `STORE.SUFFIX` of a store directory.
 pub(super) fn sibling_path(store: &Path, suffix: &str) -> PathBuf {
     let mut name = store.file_name().unwrap_or_default().to_owned();
     name.push(".");

@@ -1,4 +1,7 @@
-//! A store made anew from its entries, for one in which more than entries is damaged: all else follows from them.
+//! Rebuild of a store from its entries, used when derived data is corrupt.
+//!
+//! Rows, views, events and the digest are all derived from the entries. The rebuild scans the old store for entries
+//! with valid signatures, then replays them into an empty store in their original order of arrival.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -35,36 +38,40 @@ use crate::core::boot;
 use crate::health::free_space;
 use crate::runtime::address_book::ADDRESS_BOOK_KEY;
 
-/// What the name of a store begins with that a repair has replaced; the time in milliseconds since 1970 follows.
+/// Suffix for a store that a repair has replaced. It is followed by the time in milliseconds since the Unix epoch.
 const KEPT: &str = "before-repair-";
-/// The name of a store that is being made.
+/// Suffix for the store that is being rebuilt.
 const STAGED: &str = "repairing";
-/// Entries that are worked out together.
+/// Maximum number of entries replayed in one commit.
 const BATCH_ENTRIES_MAX: usize = 1_000;
-/// Entries that came within so many milliseconds get one time of receipt, and so share a commit.
+/// Entries received within this many milliseconds share one receive time and one commit.
 const BATCH_WINDOW_MS: u64 = 1_000;
-/// Bytes of entries that are read at a time.
+/// Maximum number of entry bytes read per page.
 const PAGE_BYTES: usize = 16 << 20;
 
-/// A store that was made anew.
+/// Result of rebuilding a store.
 #[derive(Debug)]
 pub struct RepairOutcome {
-    /// Where the store is as it was.
+    /// New location of the old store.
     pub kept: PathBuf,
-    /// Entries in the new one.
+    /// Number of entries in the new store.
     pub entries: u64,
-    /// Entries that could not be read.
+    /// Number of entries that could not be read.
     pub lost: u64,
 }
 
-/// Makes a stopped node's store anew from its entries and puts it in place. The old one is kept beside it. Subscribers
-/// are told to begin again, as their places were in the old store. `progress` gets entries done and in all.
+/// Rebuilds a stopped node's store from its entries and swaps it in. The old store is kept next to it.
+///
+/// Subscribers are reset, because their cursors refer to the old store. `progress` receives the number of entries done
+/// and the total.
 ///
 /// # Errors
-/// The node runs, the store cannot be opened, or there is no room for another one. The store is then as it was.
+///
+/// Fails if the node is running, the store cannot be opened, or there is not enough space for a second store. The store
+/// is then unchanged.
 pub fn repair(config: &NodeConfig, now: WallMs, progress: impl FnMut(u64, u64)) -> anyhow::Result<RepairOutcome> {
     let store_path = &config.store.path;
-    // It stays open until it is replaced, so that no node starts on it.
+    // Keep the old store open until it is replaced, so that a node cannot start on it.
     let old = boot::open(config)?;
     let staged = sibling_path(store_path, STAGED);
     remove_dir(&staged)?;
@@ -86,7 +93,7 @@ pub fn repair(config: &NodeConfig, now: WallMs, progress: impl FnMut(u64, u64)) 
         Ok(rebuilt)
     });
     let (entries, lost) = rebuilt.inspect_err(|_| {
-        // It is of no use; the store in place was not touched.
+        // Discard the staged store. The original has not been touched.
         let _ = fs::remove_dir_all(&staged);
     })?;
     let aside = sibling_path(store_path, &format!("{KEPT}{}", now.0));
@@ -94,7 +101,8 @@ pub fn repair(config: &NodeConfig, now: WallMs, progress: impl FnMut(u64, u64)) 
     Ok(RepairOutcome { kept, entries, lost })
 }
 
-/// Whether another store can be made beside one and leaves the node room to write.
+/// Checks that a store of `bytes` bytes can be created next to `store`, on the same file system, leaving space for the
+/// node's writes.
 pub(super) fn check_staging_space(store: &Path, bytes: u64) -> anyhow::Result<()> {
     let parent_dir = store.parent().filter(|parent| *parent != Path::new("")).unwrap_or(Path::new("."));
     let device = |path: &Path| fs::metadata(path).map(|metadata| metadata.dev()).with_context(|| display_path(path));
@@ -107,7 +115,7 @@ pub(super) fn check_staging_space(store: &Path, bytes: u64) -> anyhow::Result<()
     check_space(parent_dir, bytes)
 }
 
-/// Whether a copy of so many bytes leaves the node room to write.
+/// Checks that the file system of `dir` has space for `bytes` bytes plus a reserve for the node's writes.
 pub(crate) fn check_space(dir: &Path, bytes: u64) -> anyhow::Result<()> {
     let (free, needed) = (free_space(dir).unwrap_or(u64::MAX), bytes.saturating_add(RESERVED_BYTES));
     ensure!(
@@ -118,8 +126,10 @@ pub(crate) fn check_space(dir: &Path, bytes: u64) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// What an earlier repair has left beside a node's store: the store as it was, or a new one if the process ended over it.
-/// While it is there, a node repairs nothing by itself.
+/// Returns a directory left by an earlier repair: the replaced store, or the staged store if the repair was
+/// interrupted.
+///
+/// A node does not repair its store automatically while such a directory exists.
 pub(crate) fn earlier_repair(config: &NodeConfig) -> Option<PathBuf> {
     let staged = sibling_path(&config.store.path, STAGED);
     if staged.exists() {
@@ -131,25 +141,25 @@ pub(crate) fn earlier_repair(config: &NodeConfig) -> Option<PathBuf> {
     siblings.into_iter().find(|path| path.file_name().is_some_and(|other| other.as_encoded_bytes().starts_with(name)))
 }
 
-/// Whose store it is.
+/// Identity and keys of the node whose store is rebuilt.
 pub struct StoreOwner<'a> {
-    /// The node's certificate.
+    /// Certificate of the node.
     pub certificate: &'a SignedCertificate,
-    /// The charter beside its configuration.
+    /// Charter from the node directory.
     pub charter: &'a Charter,
-    /// How its world signs, if it is a simulated one.
+    /// Signature scheme injected by the simulator, if any.
     pub scheme: InjectedScheme,
-    /// Its sealing keys; what they do not open is opened when the node gets the key.
+    /// Sealing keys of the node. Entries that they cannot decrypt are decrypted later, when the node gets the key.
     pub keys: SealingKeys,
-    /// Entries that crash the program are held back here as well.
+    /// Poison-entry marker, so that the rebuild also skips entries that crash the process.
     pub crash_marker: CrashMarker,
 }
 
-/// Fills an empty store with what can be read of a damaged one. Gives how many entries there are, and how many could not
-/// be read.
+/// Fills the empty store `new` with the readable entries of `old`. Returns the numbers of recovered and lost entries.
 ///
 /// # Errors
-/// The disk fails, or the new store has no room.
+///
+/// Fails on an I/O error or if the new store runs out of space.
 pub fn rebuild(
     old: &Store,
     new: &mut Store,
@@ -163,37 +173,37 @@ pub fn rebuild(
     Ok((survey.entries.len() as u64, survey.lost))
 }
 
-/// A log whose entries can be checked.
+/// Log with a valid descriptor, whose entries can be verified.
 struct RecoveredLog {
     checked: CheckedLog,
-    /// Where a fork cuts it short.
+    /// Sequence number at which a fork ends the log, or `u64::MAX` if it is not forked.
     end: u64,
     head: Head,
 }
 
-/// An entry that is whole.
+/// Location and receive time of an entry that passed verification.
 struct RecoveredEntry {
     received: WallMs,
     position: Position,
-    /// The log, and the name under which the entry is stored: another one for strays.
+    /// Log of the entry. For a stray, this differs from `stored`, the log ID under which the entry is stored.
     log: LogId,
     stored: LogId,
     seq: Seq,
 }
 
-/// What can be read of a store.
+/// Recoverable contents of a store.
 struct StoreScan {
     charter: Charter,
     incarnation: IncarnationRow,
-    /// Whose store it is.
+    /// Key of the node that owns the store.
     me: NodeKey,
     keys: SealingKeys,
     logs: BTreeMap<LogId, RecoveredLog>,
     forks: Vec<CheckedFork>,
     removed: ErasureLedger,
-    /// In the order in which this node stored them.
+    /// Valid entries, in the order in which this node stored them.
     entries: Vec<RecoveredEntry>,
-    /// Entries that cannot be read.
+    /// Number of unreadable entries.
     lost: u64,
 }
 
@@ -225,7 +235,7 @@ fn scan_store(store: &Store, owner: StoreOwner<'_>, now: WallMs) -> anyhow::Resu
     }
     let times = receive_times(&snapshot, store.next_position());
     let mut found = Vec::new();
-    // If that row is damaged, the statements in the logs say the same.
+    // If this row is corrupt, the scan below recovers its contents from the statements in the logs.
     let mut forgotten = stored_erasure_ledger(old).unwrap_or_default();
     let mut lost = 0;
     for (log, recovered) in &mut logs {
@@ -241,7 +251,7 @@ fn scan_store(store: &Store, owner: StoreOwner<'_>, now: WallMs) -> anyhow::Resu
             found.push(located);
         })?;
     }
-    // Of a log that nothing tells of any more, no entry can be checked.
+    // Entries of a log whose descriptor is lost were not scanned, so also compare with the stored count.
     lost = lost.max(stored.saturating_sub(found.len() as u64));
     found.sort_by_key(|entry| (entry.received, entry.position, entry.log, entry.seq));
     let me = owner.certificate.certificate().key;
@@ -258,7 +268,7 @@ fn scan_store(store: &Store, owner: StoreOwner<'_>, now: WallMs) -> anyhow::Resu
     })
 }
 
-/// Fills a new store with what was found in the old one.
+/// Replays the scanned entries into a new store.
 fn replay(
     old: &Reader,
     scan: &StoreScan,
@@ -291,7 +301,7 @@ fn replay(
         for entry in group {
             let bytes = snapshot.entry(entry.stored, entry.seq)?.context("entry disappeared during the rebuild")?;
             let checked = unpack_entry(&mut packer, &bytes)?.check(&logs[&entry.log].checked.public)?;
-            // By the rule of the replica: nobody else's stamp carries this clock away.
+            // Use the replica's rule, which limits how far a remote timestamp can advance the local HLC.
             batch.hlc = batch.hlc.observe(checked.header().hlc, now);
             if entry.stored != entry.log {
                 batch.strays.insert(checked.hash());
@@ -312,7 +322,8 @@ fn replay(
     Ok(())
 }
 
-/// What does not follow from entries: the incarnations that there were, where others are, and what the site agreed on.
+/// Returns a commit with the state that cannot be derived from entries: incarnation history, address book and site
+/// consensus state.
 fn carried_over(old: &Reader, snapshot: &Snapshot) -> Commit {
     let mut commit = Commit::default();
     if let Ok(mut history) = incarnations::read(old)
@@ -328,12 +339,13 @@ fn carried_over(old: &Reader, snapshot: &Snapshot) -> Commit {
     {
         commit.site.extend(site.rows.into_iter().map(|(key, row)| (key, Some(row))));
     }
-    // What this node wrote last may be among what was lost: it never numbers an entry again.
+    // This node's most recent entries may be among those lost, so open a new incarnation to avoid reusing sequence
+    // numbers.
     IncarnationRequest::Repaired.save(&mut commit);
     commit
 }
 
-/// All logs that can be told: by their rows, or, where these are damaged, by their first entries.
+/// Returns every log whose descriptor can be recovered, from its row or, if that is corrupt, from its first entry.
 fn recover_logs(
     snapshot: &Snapshot,
     packer: &mut Packer,
@@ -355,7 +367,7 @@ fn recover_logs(
             descriptors.entry(log).or_insert(descriptor);
         }
     }
-    // What this node wrote is what others may lack.
+    // Fall back to a descriptor built from the node's certificate, because no other node may have these entries.
     if snapshot.entries(own_log, Seq(0), Seq(u64::MAX), PageLimits::rows(1))?.last.is_some() {
         descriptors.entry(own_log).or_insert(own);
     }
@@ -366,7 +378,7 @@ fn recover_logs(
     Ok(recovered.collect())
 }
 
-/// What entry 0 of a log says of it.
+/// Reads a log's descriptor from its entry 0.
 fn descriptor_from_first_entry(snapshot: &Snapshot, packer: &mut Packer, log: LogId) -> Option<LogDescriptor> {
     let entry = unpack_entry(packer, &snapshot.entry(log, Seq(0)).ok()??).ok()?;
     match Change::decode(entry.changes.first()?.bytes()?).ok()? {
@@ -380,7 +392,7 @@ fn descriptor_from_first_entry(snapshot: &Snapshot, packer: &mut Packer, log: Lo
     }
 }
 
-/// When this node stored each entry, and where in its stream, as far as the stream can be read.
+/// Returns the receive time and stream position of each entry, from the readable stream rows.
 fn receive_times(snapshot: &Snapshot, end: Position) -> BTreeMap<(LogId, Seq), (WallMs, Position)> {
     let mut times = BTreeMap::new();
     for position in (1..end.0).map(Position) {
@@ -393,7 +405,10 @@ fn receive_times(snapshot: &Snapshot, end: Position) -> BTreeMap<(LogId, Seq), (
     times
 }
 
-/// Finds all whole entries of a log, its strays too, and how far it goes without a gap; says how many are not whole.
+/// Verifies the entries and strays of a log, calls `on_entry` for each valid one, and advances the log's contiguous
+/// head.
+///
+/// Returns the number of invalid entries.
 fn scan_log(
     old: &Reader,
     log: LogId,
@@ -410,7 +425,7 @@ fn scan_log(
         if (header.log, header.seq) != (log, seq) {
             return None;
         }
-        // One without a place in the stream came no earlier than it was made.
+        // Without a stream row, use the entry's creation time, which is a lower bound on its arrival.
         let unlisted = (header.hlc.wall().min(now), Position(u64::MAX));
         let (received, position) = times.get(&(stored, seq)).copied().unwrap_or(unlisted);
         on_entry(RecoveredEntry { received, position, log, stored, seq }, &entry);

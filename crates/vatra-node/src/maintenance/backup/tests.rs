@@ -1,6 +1,6 @@
 use super::*;
 
-/// Something that looks like a store from outside.
+/// Creates a directory with the file layout of a store.
 fn store(dir: &Path, data: &str) {
     fs::create_dir_all(dir.join("sled")).unwrap();
     for (name, text) in [("FORMAT", "format"), ("LOCK", "7"), ("ballast", "000"), ("sled/db", data)] {

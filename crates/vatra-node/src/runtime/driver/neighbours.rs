@@ -1,4 +1,4 @@
-//! With whom this node links: who is let in, who is dialled, who is kept away for a while.
+//! Peer management in the driver: admission, dial targets and temporary bans.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, PoisonError};
@@ -13,22 +13,24 @@ use crate::maintenance::mark_own_logs_complete;
 use crate::runtime::address_book::AddressBook;
 use crate::runtime::peer_policy::{Bans, PeerPolicy};
 
-/// How long a node that has just started leaves it to its neighbours in a large mesh to reach the others.
+/// Time after startup during which a node in a large mesh relies on its neighbours to reach the other nodes, rather
+/// than dialling them.
 const STARTUP_PERIOD: Duration = Duration::from_secs(15);
 
-/// What is known of them.
+/// The driver's state for peer management.
 pub(super) struct Neighbours {
-    /// Live links.
+    /// The current link to each connected node.
     pub(super) links: BTreeMap<NodeKey, LinkId>,
     pub(super) policy: PeerPolicy,
     pub(super) bans: Bans,
     pub(super) address_book: AddressBook,
-    /// Nodes to which live links led when peers were chosen last, and when that was looked at.
+    /// Time of the last reachability check, and the nodes that were reachable when peers were last selected.
     reachable: (Instant, BTreeSet<NodeKey>),
-    /// When the process started, and whether peers were chosen last as for one that has just done so.
+    /// Start time of the process.
     started_at: Instant,
+    /// Whether peers were last selected during the startup period.
     selected_during_startup: bool,
-    /// The incarnation in which it was noted that the store has all that this node wrote.
+    /// The incarnation for which the store was marked as containing everything that this node wrote.
     confirmed_incarnation: Option<Incarnation>,
 }
 
@@ -50,8 +52,8 @@ impl Neighbours {
 }
 
 impl Driver {
-    /// Looks now and then whether others are to be linked. In a large mesh whoever cannot be reached through others is
-    /// dialled too.
+    /// Applies ban changes and periodically updates the peer selection. In a large mesh, nodes that are not reachable
+    /// through neighbours are dialled directly.
     pub(super) fn update_neighbours(&mut self) {
         let now = Instant::now();
         if self.neighbours.bans.update(now) {
@@ -71,7 +73,8 @@ impl Driver {
         }
     }
 
-    /// Readers and the mesh learn whom to believe and to link.
+    /// Publishes the core's current trust state to the other threads, and updates the transport's admission list and
+    /// peers.
     pub(super) fn trust_changed(&mut self) {
         let trust = Arc::new(self.core.replica().trust().clone());
         *self.shared.trust.write().unwrap_or_else(PoisonError::into_inner) = trust.clone();
@@ -80,7 +83,7 @@ impl Driver {
         self.choose_peers(&trust);
     }
 
-    /// Tells the mesh whom to dial.
+    /// Updates the set of peers that the transport dials.
     fn choose_peers(&mut self, trust: &Trust) {
         let replica = self.core.replica();
         let reachable = replica.reachable();
@@ -92,7 +95,8 @@ impl Driver {
         neighbours.reachable = (Instant::now(), reachable);
     }
 
-    /// Writes down where other nodes are, and that one confirmed that this store has all that the node wrote.
+    /// Saves the address book and, once a peer has confirmed it, the fact that the store contains everything that this
+    /// node wrote.
     pub(super) fn persist_peer_state(&mut self, now: Instant) {
         if !self.core.is_writable() {
             return;

@@ -1,4 +1,4 @@
-//! What a round of the core comes to: messages, pushes, answers, log lines.
+//! Execution of the core's outputs: control messages, pushes, replies, audit events and log messages.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -22,21 +22,23 @@ use crate::runtime::clock::wall;
 use crate::runtime::egress::frames_of;
 use crate::runtime::links::{Disconnect, Sender, encode};
 
-/// How long a peer is kept away whose link is renewed.
+/// Duration of the ban that forces a peer's link to reconnect.
 const RECONNECT_BAN: Duration = Duration::from_millis(500);
-/// How long a peer that does not fit (other federation, other version) is kept away.
+/// Duration of the ban for an incompatible peer, such as one from another federation or with an unsupported version.
 const INCOMPATIBLE_BAN: Duration = Duration::from_secs(30);
-/// How long its link lasts after it was told why.
+/// Time for which a link stays open so that the peer can receive the rejection reason.
 const CLOSE_GRACE: Duration = Duration::from_millis(500);
 
-/// Alerts of exercises in one commit whose arrival is confirmed, and how many of these confirmations one round writes.
+/// Maximum number of exercise alerts per commit whose receipt is confirmed.
 const RECEIPTS_MAX: usize = 128;
+/// Number of such confirmations that one round writes.
 const RECEIPTS_PER_ROUND: usize = 8;
 
 impl Driver {
-    /// Does and tells what a round came to. Who waits for an answer comes before those whom a push reaches, urgent pushes come
-    /// before others, and subscribers are woken last.
+    /// Carries out a round's outputs. Replies go first, then pushes in order of urgency, and subscribers are woken
+    /// last.
     pub(super) fn handle_outputs(&mut self, mut outputs: Vec<Output>) {
+        // The sort is stable and `None` sorts first, so all other outputs keep their order.
         outputs.sort_by_key(|output| match output {
             Output::Push { class, .. } => Some(*class),
             _ => None,
@@ -62,7 +64,7 @@ impl Driver {
                     Request::Range(want) => want.request,
                     Request::Strays { request, .. } => *request,
                 };
-                // One too many is told to come again.
+                // The peer's request queue is full. `more` tells it to repeat the request later.
                 if !self.shared.serve_queue.push(peer, request) {
                     self.shared.metrics.shed.inc();
                     self.send(peer, &Message::Done { request: number, more: true });
@@ -78,7 +80,7 @@ impl Driver {
             }
             Output::TrustChanged => self.trust_changed(),
             Output::Event(event) => self.report_event(event),
-            // Callers and importers that went away need no answer; what they asked for is done all the same.
+            // The requester may have disconnected. Its operation has taken effect regardless.
             Output::CallCompleted { call, results } => {
                 let _ = self.callers.remove(&call).map(|reply| reply.send(results));
             }
@@ -110,7 +112,7 @@ impl Driver {
         }
     }
 
-    /// Tells the members of an exercise when its alerts came here, for its report.
+    /// Publishes the arrival time of new exercise alerts to the exercise's members, for the exercise report.
     fn confirm_injects(&self, events: &[StoredEvent]) {
         let is_inject = |event: &&StoredEvent| {
             event.event_type == EventType::AlertCreated
@@ -125,7 +127,7 @@ impl Driver {
                 options: CallOptions::with_clearance(Tlp::Red),
                 reply: oneshot::channel().0,
             };
-            // A node that has too much to do leaves a blank in the report.
+            // If the node is overloaded, the report has no arrival time for this alert.
             let _ = self.shared.mailbox.try_post(
                 Urgency::Bulk,
                 Weight { changes: ROUND_CHANGES_MAX / RECEIPTS_PER_ROUND, ..Weight::SMALL },
@@ -138,13 +140,13 @@ impl Driver {
         let frame = encode(&mut self.packer, message);
         match self.mesh.send(peer, Lane::Control, frame) {
             Ok(()) | Err(SendError::NoLink) => {}
-            // A new link would only say it again.
+            // Reconnecting would only send the same oversized message again.
             Err(error @ SendError::TooLarge { .. }) => {
                 self.shared.metrics.unsent.inc();
                 tracing::error!(peer = %peer.short(), %error, "dropped oversized control message");
             }
             Err(error) => {
-                // Nothing repairs a lost hello or frontier on a live link, but a new link says all of it again.
+                // A lost hello or frontier is never retransmitted on the same link, but a new link sends both again.
                 tracing::warn!(peer = %peer.short(), %error, "failed to queue control message; reconnecting link");
                 let now = Instant::now();
                 self.neighbours.bans.add(peer, now, now + RECONNECT_BAN);
@@ -152,7 +154,7 @@ impl Driver {
         }
     }
 
-    /// Sends new entries to peers. What finds no room there is left to catch-up.
+    /// Pushes new entries to peers. Entries that do not fit in a peer's queue are dropped and delivered by catch-up.
     fn push(&mut self, peers: &[NodeKey], class: Class, entries: &[Arc<CheckedEntry>]) {
         let shared = self.shared.clone();
         for frame in frames_of(entries) {

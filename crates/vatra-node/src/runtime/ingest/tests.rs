@@ -75,7 +75,7 @@ fn malformed_frames_are_rejected_without_panic() {
     assert_eq!(ingest.metrics.projector.panics.get(), 0);
 }
 
-/// An answer with an entry of a node of UA that is not the peer.
+/// Builds a response frame with one entry whose origin is a UA node other than the peer.
 fn response_frame(request: u32) -> (NodeKey, Vec<u8>) {
     let origin = Secret::from_seed(&[4; 32]);
     let certificate = NodeCertificate {
@@ -108,7 +108,7 @@ fn done_is_queued_behind_entries_of_its_response() {
     };
     let (origin, entries) = response_frame(7);
     assert_eq!(source(ingest.open_guarded(LinkId(1), Lane::Bulk, NODE, &entries)), Source::of(origin));
-    // Another answer, which ends without an entry, takes its turn as the peer's.
+    // A response without entries is queued under the peer itself.
     assert_eq!(source(ingest.open_guarded(LinkId(1), Lane::Bulk, NODE, &done(8))), Source::of(NODE));
     assert_eq!(source(ingest.open_guarded(LinkId(1), Lane::Bulk, NODE, &done(7))), Source::of(origin));
     assert!(ingest.response_origins.is_empty());

@@ -1,4 +1,4 @@
-//! Alerts of several owners about the same item, such as one vulnerability, as one line of a list.
+//! Grouping of alerts from different owners about the same item, such as one vulnerability, into a single list row.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{PoisonError, RwLock};
@@ -15,10 +15,10 @@ use vatra_store::Snapshot;
 
 use super::{PageItem, load_item};
 
-/// Alerts that one line names beside the one that it shows.
+/// Maximum number of other alerts that a grouped row lists.
 const OTHERS_MAX: usize = 64;
 
-/// Tells which records of a list stand for an item that the list has already.
+/// The items that a grouped list already contains, or `None` if the list is not grouped.
 #[derive(Default)]
 pub(super) struct SeenItems(Option<BTreeSet<ItemTag>>);
 
@@ -27,7 +27,8 @@ impl SeenItems {
         SeenItems(query.is_grouped.then(BTreeSet::new))
     }
 
-    /// Whether the item of a record comes for the first time.
+    /// Records `item` and returns whether this is its first occurrence. Always `true` for ungrouped lists and for
+    /// records without an item.
     pub(super) fn is_new(&mut self, item: Option<ItemTag>) -> bool {
         match (&mut self.0, item) {
             (Some(seen), Some(item)) => seen.insert(item),
@@ -36,8 +37,8 @@ impl SeenItems {
     }
 }
 
-/// The items of a page; in a grouped one the gravest alert in force about an item stands for all of them, with the others
-/// named beside it.
+/// Groups the rows of a page if the query requests it. Each item is represented by its most severe active alert, and
+/// the others are listed under `same_item`.
 pub(super) fn group_items(
     listing: &RwLock<Listing>,
     views: &Views,
@@ -60,7 +61,7 @@ pub(super) fn group_items(
     items.into_iter().map(to_row).collect()
 }
 
-/// Finds the alerts of each group, the oldest first.
+/// Collects the alerts of each group, oldest first.
 fn collect_groups(listing: &Listing, query: &ListQuery, groups: &mut BTreeMap<ItemTag, Vec<ListRow>>) {
     for row in listing.oldest_first(None) {
         let is_readable = row.summary.record_kind == RecordKind::Alert && row.summary.tlp <= query.clearance;
@@ -78,7 +79,7 @@ fn group_row(
     group: &[ListRow],
     mut item: PageItem,
 ) -> anyhow::Result<PageItem> {
-    // Of equals the one that was here first, so that a line keeps its face while others join.
+    // On a tie, choose the oldest alert, so that the row stays stable as other alerts join the group.
     let matching = group.iter().rev().filter(|row| query.matches_summary(row.record, &row.summary));
     let is_active = |row: &ListRow| row.summary.status == AlertStatus::Active && !row.summary.is_expired;
     let representative = matching.max_by_key(|row| (is_active(row), row.summary.severity));

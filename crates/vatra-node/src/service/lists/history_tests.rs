@@ -1,4 +1,4 @@
-//! What the history of a record tells after a revocation: the changes that still have an effect, and only these.
+//! Tests that after a revocation, a record's history contains exactly the changes that are still effective.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use vatra_store::{Commit, EntryRow};
 
 use super::history_page;
 
-/// The changes that pages of two tell, and the total that each page names.
+/// Reads a record's history in pages of two. Returns the change IDs and the total that each page reported.
 fn read_history(fixture: &ProjectorFixture, record: RecordId) -> (Vec<ChangeId>, Vec<u64>) {
     let (mut changes, mut totals, mut after) = (Vec::new(), Vec::new(), None);
     let clearance = vatra_model::schema::enums::Tlp::Green;
@@ -28,7 +28,8 @@ fn read_history(fixture: &ProjectorFixture, record: RecordId) -> (Vec<ChangeId>,
     }
 }
 
-/// LT answers in time, lies, and UA builds on the lie.
+/// Builds a record with a valid response from LT, a forged edit from LT, and an edit from UA that depends on the forged
+/// one.
 fn record_with_forged_edit(fixture: &mut ProjectorFixture) -> (RecordId, [Arc<CheckedEntry>; 4]) {
     let shared = Create { writers: vec![member(LT), member(UA)], ..create(1) };
     let record = record_id(member(UA), &shared);
@@ -51,7 +52,7 @@ fn history_omits_revoked_change_and_its_dependants() {
     let (changes, totals) = read_history(&fixture, record);
     assert_eq!(changes, ids[..2]);
     assert!(totals.iter().all(|total| *total == 2), "{totals:?}");
-    // Its author writes it again, on what is valid.
+    // UA repeats its edit, this time depending only on valid changes.
     let again = fixture.entry(UA, &[title_edit(record, vec![ids[0]], "again")]);
     fixture.ingest(vec![again.clone()]);
     assert_eq!(read_history(&fixture, record).0, [ids[0], ids[1], id_of(&again)]);
@@ -70,7 +71,8 @@ fn corrupt_entry_past_revocation_does_not_break_history() {
     assert_eq!(read_history(&fixture, record).0, [id_of(&created), id_of(&response)]);
 }
 
-/// What waits for its record is told again when that is made again, and stands in one place of the history.
+/// A change whose record was retracted is re-emitted when the record is created again, and appears only once in the
+/// history.
 #[test]
 fn reemitted_change_appears_once_at_latest_position() {
     let mut fixture = ProjectorFixture::new();

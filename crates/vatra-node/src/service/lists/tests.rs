@@ -7,7 +7,7 @@ use vatra_stream::Filter;
 
 use super::*;
 
-/// So many alerts, each in an entry of its own, and what lists need.
+/// Returns a store with `count` alerts, each in its own entry, and its listing.
 fn store_with_alerts(count: u32) -> (ProjectorFixture, RwLock<Listing>) {
     let mut fixture = ProjectorFixture::new();
     let entries = (0..count).map(|number| fixture.entry(UA, &[Change::Create(create(number))])).collect();
@@ -23,7 +23,7 @@ fn query(text: Option<&str>, limit: usize) -> ListQuery {
     ListQuery { filter, id, clearance, since, before, limit, is_grouped, bytes_max, wants_total }
 }
 
-/// Follows pages to the end: positions of pages by their number of items, and the totals that they told.
+/// Reads all pages and returns the size of each page and the total that each reported.
 fn read_all_pages(mut query: ListQuery, read: impl Fn(&ListQuery) -> Page<PageItem>) -> (Vec<usize>, Vec<u64>) {
     let (mut sizes, mut totals) = (Vec::new(), Vec::new());
     loop {
