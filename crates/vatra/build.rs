@@ -1,5 +1,7 @@
-//! Names the build as `0.1.0+15f4bbd`, so that an operator can tell which binary runs: the version, and the commit or what
-//! `VATRA_BUILD` says. Without either, as in a tarball, the version stands alone.
+//! Build script that sets `VATRA_VERSION`, such as `0.1.0+15f4bbd`, so that operators can identify a binary.
+//!
+//! The suffix is `VATRA_BUILD` if that variable is set, and the Git commit otherwise. If neither is available, as in a
+//! source tarball, the version has no suffix.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -16,17 +18,18 @@ fn main() {
     println!("cargo::rustc-env=VATRA_VERSION={}{build}", env!("CARGO_PKG_VERSION"));
 }
 
-/// The short hash of the commit, with `-dirty` behind it when files differ from it; none outside a repository.
+/// Returns the short commit hash, with a `-dirty` suffix if the working tree is modified, or `None` outside a
+/// repository.
 fn commit(root: &Path) -> Option<String> {
-    // The crates are all part of the binary: what is edited there builds it anew anyway.
+    // A change to any crate rebuilds the binary anyway, so watching all their sources is free.
     for source in fs::read_dir(root.join("crates")).into_iter().flatten().flatten() {
         watch(&source.path().join("src"));
     }
-    // A tarball may lie in a repository that is another project's.
+    // Ignore enclosing repositories: a tarball may have been unpacked inside another project.
     if !root.join(".git").exists() {
         return None;
     }
-    // Each commit would have developers build the binary anew, though nothing in it has changed.
+    // Watch the commit only in release builds. Otherwise every commit would force developers to rebuild.
     if env::var("PROFILE").is_ok_and(|profile| profile == "release") {
         let path = git(root, &["rev-parse", "--path-format=absolute", "--git-path", "logs/HEAD"])?;
         watch(&PathBuf::from(path));
@@ -34,7 +37,8 @@ fn commit(root: &Path) -> Option<String> {
     git(root, &["describe", "--always", "--dirty", "--exclude=*"])
 }
 
-/// Has cargo run this again when something there changes. Of what is not there, it would do so each time.
+/// Tells Cargo to rerun this script when `path` changes. Missing paths are skipped, because Cargo would rerun on every
+/// build.
 fn watch(path: &Path) {
     if path.exists() {
         println!("cargo::rerun-if-changed={}", path.display());

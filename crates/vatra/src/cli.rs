@@ -1,6 +1,6 @@
-//! The command line: the tree of commands, and how an outcome becomes an exit code.
+//! Command tree, dispatch and exit codes.
 //!
-//! One file per command group. What a running node knows is asked over its HTTP API.
+//! Each command group has its own module. Commands read the state of a running node through its HTTP API.
 
 pub(crate) mod exit;
 
@@ -47,10 +47,10 @@ use self::exit::Exit;
 use self::print::Printer;
 use self::target::Target;
 
-/// Vatra, the alert replication mesh: node and command line.
+/// Vatra: a partition-tolerant replication mesh for security alerts.
 ///
-/// Commands that read or write alerts talk to a running node: name its directory with --dir, or its
-/// API with --api and --token.
+/// Commands that read or write alerts need a running node. Select it by directory with --dir, or by URL with --api and
+/// --token.
 #[derive(Debug, Parser)]
 #[command(name = "vatra", version = crate::VERSION, after_long_help = exit::HELP, max_term_width = 100)]
 struct Cli {
@@ -62,80 +62,80 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Publish, import, read and answer alerts.
+    /// Publish, import, read and respond to alerts.
     #[command(subcommand)]
     Alert(alert::AlertCommand),
-    /// See for which sets of members sealed records are read here.
+    /// List the audiences whose sealed records this node can read.
     #[command(subcommand)]
     Audience(audience::AudienceCommand),
-    /// Keep this member's roster of contacts.
+    /// Manage this member's contact roster.
     #[command(subcommand)]
     Contact(contact::ContactCommand),
-    /// See what a duty desk has to know: what is new, who lacks what, what waits for us, whom to call.
+    /// Show the duty desk summary: new, undelivered and unacknowledged alerts, and contacts to call.
     Duty(duty::DutyArgs),
-    /// Open the console of a node in the browser, signed in.
+    /// Open a node's web console in the browser and sign in.
     Console(console::ConsoleArgs),
-    /// Follow what a node stores, as it stores it.
+    /// Stream events from a node as they are committed.
     Tail(tail::TailArgs),
-    /// Keep the site's named subscriptions: list, pause and replay them.
+    /// Manage the site's named subscriptions.
     #[command(subcommand)]
     Subscription(subscription::SubscriptionCommand),
-    /// Have the site deliver events to a webhook, syslog, NATS JetStream or e-mail.
+    /// Manage event delivery to webhooks, syslog, NATS JetStream and email.
     #[command(subcommand)]
     Sink(sink::SinkCommand),
-    /// Release or reject what tools have submitted over TAXII.
+    /// Release or reject alerts submitted over TAXII.
     #[command(subcommand)]
     Inbox(inbox::InboxCommand),
-    /// Show how a node is: members and since when they are linked or not, lag, forks, store, digest.
+    /// Show node status: member reachability, replication lag, forks, store and digest.
     Status,
-    /// Say what is wrong with a node, running or stopped, and what to do.
+    /// Diagnose a running or stopped node and suggest fixes.
     Doctor(doctor::DoctorArgs),
-    /// Print the digest over the federation's records, then one for each audience: equal digests, equal views.
+    /// Print the digests of the federation's records and of each audience (equal digests mean equal data).
     Digest,
-    /// Drill: cut links on purpose and heal them.
+    /// Cut and heal links for a partition drill.
     #[command(subcommand)]
     Link(link::LinkCommand),
-    /// Play an exercise in a realm of its own: start it, run its script, write its report.
+    /// Run an exercise in its own realm and report the results.
     #[command(subcommand)]
     Exercise(exercise::ExerciseCommand),
-    /// Erase an alert or a contact of this member at every node, and see who has confirmed that.
+    /// Erase one of this member's alerts or contacts on all nodes, and show confirmations.
     Erase(erase::EraseArgs),
-    /// Read, verify and export the log of what was done with authority.
+    /// Read, verify and export the audit log.
     #[command(subcommand)]
     Audit(audit::AuditCommand),
-    /// Carry entries by hand: write them as a file, look at one, take one in.
+    /// Export, inspect and import bundles for offline transfer.
     #[command(subcommand)]
     Bundle(bundle::BundleCommand),
-    /// Run a node; make its directory, show it, check it, reload it; back it up, restore or clone it.
+    /// Create, run, check, reload, back up, restore or clone a node.
     #[command(subcommand)]
     Node(node::NodeCommand),
-    /// Keep the list of nodes that a node links with; a running node takes it over at once.
+    /// Manage a node's peers (applied without a restart).
     #[command(subcommand)]
     Peer(peer::PeerCommand),
-    /// Keep the tokens of callers of a node's API; a running node takes them over at once.
+    /// Manage API tokens (applied without a restart).
     #[command(subcommand)]
     Token(token::TokenCommand),
-    /// Check the store of a stopped node and say what is damaged.
+    /// Check the store of a stopped node for corruption.
     Fsck(fsck::FsckArgs),
-    /// Join a federation: ask to be taken in, and begin with the charter that it answers with.
+    /// Request membership of a federation and complete the setup.
     #[command(subcommand)]
     Join(join::JoinCommand),
-    /// Make, replace and protect a member's keys.
+    /// Create, rotate and protect a member's keys.
     #[command(subcommand)]
     Member(member::MemberCommand),
-    /// Draft, sign and verify the charter of a federation.
+    /// Draft, sign and verify a federation charter.
     #[command(subcommand)]
     Charter(charter::CharterCommand),
-    /// Make a whole federation for a lab.
+    /// Generate a complete federation for testing.
     #[command(subcommand)]
     Lab(lab::LabCommand),
-    /// Print a completion script for a shell.
+    /// Print a shell completion script.
     Completions(shell::CompletionsArgs),
     /// Print the manual page, or write one page per command.
     Man(shell::ManArgs),
 }
 
-/// Parses the arguments, runs the command and turns its outcome into an exit code.
+/// Parses the arguments, runs the command and returns the process exit code.
 pub(crate) fn main() -> ExitCode {
     let matches = Cli::command().get_matches();
     let code = run(Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()))

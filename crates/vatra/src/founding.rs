@@ -1,7 +1,7 @@
-//! Setting up a federation as files: members, nodes, charters and whole labs.
+//! Offline federation setup: member keys, charters and labs, stored as files.
 //!
-//! Nothing here talks to a running node. Secrets are written once, to new files with mode 0600; what
-//! is handed to others is text that a person can read before trusting it.
+//! This module never contacts a running node. Secret keys are written to new files with mode 0600. Join requests and
+//! drafts are text, so that operators can review them before trusting them.
 
 pub(crate) mod charter_changes;
 mod charter_draft;

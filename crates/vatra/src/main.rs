@@ -1,4 +1,18 @@
-//! The `vatra` binary: one command line for nodes, their keys and the alerts they hold.
+//! The `vatra` binary: the node daemon and its command-line client.
+//!
+//! One executable runs a node (`vatra node run`), administers it, and publishes and reads alerts. Commands fall into
+//! three groups:
+//!
+//! - Client commands (`alert`, `contact`, `status`, `tail`, ...) call the HTTP API of a running node.
+//! - Maintenance commands (`node`, `peer`, `token`, `fsck`, ...) operate on a node directory.
+//! - Founding commands (`member`, `charter`, `join`, `lab`) create and sign the key files and charters that define a
+//!   federation.
+//!
+//! The `cli` module defines the command tree, with one submodule per command group. The `founding` module implements
+//! the file formats and checks behind the founding commands. The node itself is in the `vatra-node` crate.
+//!
+//! `main` installs the TLS provider and the panic hook, then calls `cli::main`, which parses the arguments, runs the
+//! command and maps the result to an exit code (see `docs/reference/exit-codes.md`).
 
 mod cli;
 mod founding;
@@ -6,17 +20,19 @@ mod founding;
 use std::panic;
 use std::process::ExitCode;
 
-/// Version and build, as `0.1.0+15f4bbd`.
+/// Version and build identifier, such as `0.1.0+15f4bbd`.
 const VERSION: &str = env!("VATRA_VERSION");
 
 fn main() -> ExitCode {
-    // The first provider that is installed stays; nothing ran before this, so it is ours.
+    // Installation fails only if a provider is already installed, and no code has run before this line.
     let _ = rustls::crypto::ring::default_provider().install_default();
     install_panic_hook();
     cli::main()
 }
 
-/// What the store makes an error of is told as that error, not as a fault of this program as well.
+/// Installs a panic hook that suppresses storage engine panics which the store catches.
+///
+/// The store reports such a panic as an error, so the default panic message would be a misleading duplicate.
 fn install_panic_hook() {
     let previous_hook = panic::take_hook();
     panic::set_hook(Box::new(move |info| {

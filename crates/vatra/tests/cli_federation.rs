@@ -1,4 +1,4 @@
-//! A federation by hand, as an operator makes it, through the real binary.
+//! Manual federation setup, step by step as an operator does it, using the real binary.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -19,7 +19,7 @@ fn succeed(home: &Path, line: &str) -> String {
     String::from_utf8(output.stdout).expect("output is UTF-8")
 }
 
-/// The error of a command that must be refused.
+/// Runs a command that must exit with code 1 and returns its standard error.
 fn fail(home: &Path, line: &str) -> String {
     let output = vatra(home, line);
     assert_eq!(output.status.code(), Some(1), "{line}: {}", String::from_utf8_lossy(&output.stdout));
@@ -30,7 +30,7 @@ fn mode(path: PathBuf) -> u32 {
     fs::metadata(path).expect("file exists").permissions().mode() & 0o7777
 }
 
-/// Three members and a charter that two of them have signed.
+/// Creates three members and a charter signed by two of them.
 fn federation(home: &Path) {
     for code in ["UA", "LT", "PL"] {
         succeed(home, &format!("member new --code {code} --name Centre-{code} --out {code}"));
@@ -103,7 +103,7 @@ fn charter_requires_majority_and_detects_tampering() {
         "{error}"
     );
 
-    // Signed copies are put together by whoever collects them.
+    // Signatures from separate copies are merged.
     succeed(home, "charter new --federation test --member UA --member LT --member PL --out copy");
     succeed(home, "charter sign copy --member PL");
     assert!(succeed(home, "charter verify draft copy --out charter.vatra").contains("2 of 2 required signatures"));
@@ -117,7 +117,7 @@ fn charter_requires_majority_and_detects_tampering() {
         assert!(fail(home, "charter verify bad.vatra").contains("bad.vatra"));
     }
 
-    // The next epoch is decided by the members of this one.
+    // Only members of the current epoch can sign the next epoch.
     succeed(home, "member new --code EE --name Estonia --out EE");
     succeed(home, "charter new --from charter.vatra --out second");
     succeed(home, "charter add second EE/member.toml");

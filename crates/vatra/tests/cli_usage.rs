@@ -1,4 +1,4 @@
-//! Arguments, exit codes, completions and manual pages of the real binary.
+//! Tests of argument parsing, exit codes, completions and manual pages, using the real binary.
 
 use std::fs;
 use std::net::TcpListener;
@@ -37,10 +37,10 @@ fn invalid_arguments_exit_with_2_and_explain_why() {
         (&["link", "cut", "LT", "--for", "soon", "--reason", "r"], "--for"),
         (
             &["link", "cut", "lt", "--for", "5s", "--reason", "r", "--api", "http://127.0.0.1:1"],
-            "a member code is 2 to 8",
+            "a member code must be 2 to 8",
         ),
         (&["tail", "--from-start", "--cursor", "x"], "cannot be used with"),
-        (&["lab", "new", "--members", "ua", "--dir", "x"], "a member code is 2 to 8"),
+        (&["lab", "new", "--members", "ua", "--dir", "x"], "a member code must be 2 to 8"),
     ];
     for (arguments, expected) in cases {
         let output = vatra(arguments);
@@ -52,7 +52,7 @@ fn invalid_arguments_exit_with_2_and_explain_why() {
 
 #[test]
 fn unreachable_node_exits_with_4() {
-    // A listener that is dropped frees a port on which nobody answers.
+    // Bind and drop a listener to find a port that refuses connections.
     let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
     let api = format!("http://127.0.0.1:{port}");
     for arguments in [&["status"][..], &["digest"], &["alert", "list"], &["tail"], &["link", "heal"]] {

@@ -1,4 +1,4 @@
-//! `vatra alert`: publish, import, read and answer alerts.
+//! `vatra alert`: publishes, imports, reads and responds to alerts.
 
 mod claim;
 mod import;
@@ -22,44 +22,44 @@ use super::target::Target;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum AlertCommand {
-    /// Publish one alert from options, a JSON file, or both.
+    /// Publish an alert from options, a JSON file, or both.
     Publish(publish::PublishArgs),
-    /// Import a file: alerts as NDJSON, a KEV catalogue, MISP, STIX or CSAF.
+    /// Import alerts from an NDJSON, KEV, MISP, STIX or CSAF file.
     Import(import::ImportArgs),
-    /// List alerts, the newest arrival first.
+    /// List alerts, most recently received first.
     List(read::ListArgs),
-    /// Show one alert with its answers and conflicts.
+    /// Show an alert with its responses and conflicts.
     Show(read::ShowArgs),
-    /// Show all that an alert says to look for; `show` has the first few.
+    /// List all indicators of an alert (`show` prints only the first few).
     Indicators(indicators::IndicatorsArgs),
-    /// Change fields of an alert that this member may write.
+    /// Update an alert for which this member is a writer.
     Update(publish::UpdateArgs),
-    /// Give an alert to more or fewer readers: a new one takes its place.
+    /// Change the recipients of an alert by replacing it with a new alert.
     Readdress(publish::ReaddressArgs),
-    /// Answer an alert for this member.
+    /// Record this member's response to an alert.
     Respond(respond::RespondArgs),
-    /// Take an alert, so that nobody else of this site works on it.
+    /// Claim an alert, so that other operators at this site do not duplicate the work.
     Claim(claim::ClaimArgs),
-    /// Let go of an alert that somebody of this site has.
+    /// Release this site's claim on an alert.
     Release(claim::ReleaseArgs),
-    /// Withdraw an alert: it should not have been sent.
+    /// Withdraw an alert that should not have been sent.
     Cancel(CloseArgs),
-    /// Close an alert: what it warned of is over.
+    /// Mark an alert as resolved because the threat has ended.
     Resolve(CloseArgs),
-    /// Show which members and nodes hold an alert, and which cannot have it.
+    /// Show the delivery state of an alert for each member and node.
     Reach(reach::ReachArgs),
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct CloseArgs {
-    /// Id of the alert; its first 8 digits or its code will do.
+    /// Alert ID, its first 8 or more digits, or the alert's reference code.
     id: RecordPrefix,
-    /// Why, for all who read the alert.
+    /// Reason, visible to all readers of the alert.
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
 }
 
-/// Runs an alert command.
+/// Runs a `vatra alert` subcommand.
 pub(crate) fn run(command: AlertCommand, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     match command {
         AlertCommand::Publish(args) => publish::publish(&args, target, out),
@@ -90,7 +90,8 @@ fn close(args: &CloseArgs, verb: &str, done: &str, target: &Target, out: &mut Pr
     Ok(Exit::Success)
 }
 
-/// Tells that a write was taken: the node's answer as JSON, or one line.
+/// Prints the result of a successful write: the API response with `--json`, otherwise `summary` and the stream
+/// position.
 fn print_write_result(response: &Value, summary: &str, out: &mut Printer) -> anyhow::Result<()> {
     if let Some(members) = response.get("without_key") {
         print::warning(&format!(

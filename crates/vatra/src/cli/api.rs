@@ -1,4 +1,4 @@
-//! Talking to a node's HTTP API: one request, one bounded answer, problems as typed errors.
+//! Blocking client for a node's HTTP API, with bounded responses and typed errors.
 
 mod files;
 mod records;
@@ -15,49 +15,49 @@ use ureq::{Agent, Body};
 pub(crate) use self::tls::TlsArgs;
 use super::exit::usage;
 
-/// Longest answer that is read whole.
+/// Maximum size of a non-streaming response body in bytes.
 const RESPONSE_BYTES_MAX: u64 = 64 * 1024 * 1024;
-/// A node that does not take the connection by then is unreachable.
+/// Timeout for establishing a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// A node that is silent this long in the middle of an answer is unreachable.
+/// Default timeout for each read or write on a connection.
 pub(crate) const IO_TIMEOUT: Duration = Duration::from_secs(30);
-/// Most characters of a body that is no problem document, as shown.
+/// Maximum number of characters shown from an error body that is not a problem document.
 const BODY_CHARS_SHOWN_MAX: usize = 300;
 
-/// What went wrong in talking to a node.
+/// Failure of an API request.
 #[derive(Debug, Error)]
 pub(crate) enum ApiError {
-    /// No answer. Whether a write was taken is unknown; repeat it with the same idempotency key.
+    /// The node did not respond. A write may or may not have been committed, so retry with the same idempotency key.
     #[error("cannot reach the node at {url}: {reason}")]
     Unreachable {
-        /// Address that was tried.
+        /// Base URL of the API.
         url: String,
-        /// What the network said.
+        /// Description of the network error.
         reason: String,
     },
-    /// Whoever answers at the address could not prove that it is the node; nothing was sent.
+    /// The TLS handshake failed, so the request was not sent.
     #[error("TLS handshake with the node at {url} failed: {reason}")]
     Tls {
-        /// Address that was tried.
+        /// Base URL of the API.
         url: String,
-        /// What is wrong with its certificate, or with ours.
+        /// TLS error, which may concern the server's or the client's certificate.
         reason: rustls::Error,
     },
-    /// The node answered with a problem document (RFC 9457). Nothing was changed.
+    /// The node rejected the request with a problem document (RFC 9457) and changed nothing.
     #[error("{0}")]
     Problem(Problem),
-    /// The answer is not what the API promises: another program, or another version.
+    /// The response does not conform to the API. The server may be another service or an incompatible version.
     #[error("unexpected response from the node at {url}: {reason}")]
     Unexpected {
-        /// Address that was asked.
+        /// Base URL of the API.
         url: String,
-        /// What is odd about the answer.
+        /// Description of the mismatch.
         reason: String,
     },
 }
 
 impl ApiError {
-    /// What the person at the keyboard can do, where the node or the kind of error says so.
+    /// Returns a hint for the operator, taken from the problem document or derived from the kind of error.
     pub(crate) fn remedy(&self) -> Option<String> {
         match self {
             ApiError::Unreachable { .. } => {
@@ -78,23 +78,25 @@ impl ApiError {
     }
 }
 
-/// A problem document, reduced to what is printed.
+/// Fields of a problem document (RFC 9457) that the CLI prints.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Problem {
-    /// HTTP status, 0 in a line of a bulk answer that gives none.
+    /// HTTP status code, or 0 for a line of a streamed response that has none.
     pub(crate) status: u16,
-    /// Short name of the problem.
+    /// Short summary of the problem type.
     pub(crate) title: String,
-    /// What is wrong this time.
+    /// Explanation of this occurrence.
     pub(crate) detail: Option<String>,
-    /// The field that is wrong.
+    /// Name of the invalid request field.
     pub(crate) field: Option<String>,
-    /// What to do about it.
+    /// Suggested fix.
     pub(crate) remedy: Option<String>,
 }
 
 impl Problem {
-    /// Reads a problem from JSON; unknown members are ignored, as RFC 9457 demands.
+    /// Parses a problem from a JSON object or a bare string, with `status` as the default status code.
+    ///
+    /// Unknown members are ignored, as RFC 9457 requires.
     pub(crate) fn from_json(value: &Value, status: u16) -> Problem {
         let text = |name: &str| value.get(name).and_then(Value::as_str).map(str::to_owned);
         if let Some(detail) = value.as_str() {
@@ -118,7 +120,7 @@ impl std::fmt::Display for Problem {
             None => &self.title,
         };
         match &self.field {
-            // Many details begin with the field's name already.
+            // Avoid repeating the field name if the detail already starts with it.
             Some(field) if !text.starts_with(field.as_str()) => write!(f, "{field}: {text}")?,
             _ => f.write_str(text)?,
         }
@@ -126,16 +128,16 @@ impl std::fmt::Display for Problem {
     }
 }
 
-/// An answer that was not refused.
+/// Successful API response.
 #[derive(Debug)]
 pub(crate) struct ApiResponse {
-    /// HTTP status, 200 to 299.
+    /// HTTP status code, from 200 to 299.
     pub(crate) status: u16,
-    /// The body; null when there is none.
+    /// JSON body, or null if the body is empty.
     pub(crate) body: Value,
 }
 
-/// One node's API.
+/// Client for one node's HTTP API.
 #[derive(Debug)]
 pub(crate) struct Api {
     agent: Agent,
@@ -144,7 +146,11 @@ pub(crate) struct Api {
 }
 
 impl Api {
-    /// A client for the API at `url`, which is unreachable if it is silent for longer than `silence_max`. Nothing is sent yet.
+    /// Creates a client for the API at `url`, without connecting. `io_timeout` applies to each read and write.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the URL or the token is malformed, or if a TLS file cannot be loaded.
     pub(crate) fn new(url: &str, token: Option<&str>, io_timeout: Duration, tls: &TlsArgs) -> anyhow::Result<Api> {
         let base = url.trim().trim_end_matches('/').to_owned();
         let parsed: Uri = base.parse().map_err(|_| usage(format!("invalid --api {url:?}: not a URL")))?;
@@ -159,7 +165,7 @@ impl Api {
             Some(token) => Some(format!("Bearer {token}")),
             None => None,
         };
-        // A proxy from the environment would hand the token to a third party.
+        // Ignore proxy environment variables, because a proxy would expose the token to a third party.
         let mut config = Agent::config_builder()
             .http_status_as_error(false)
             .proxy(None)
@@ -175,17 +181,17 @@ impl Api {
         Ok(Api { agent: config.build().new_agent(), base, authorization })
     }
 
-    /// Address of the API, for messages.
+    /// Returns the base URL of the API, without a trailing slash.
     pub(crate) fn base(&self) -> &str {
         &self.base
     }
 
-    /// Reads a resource.
+    /// Sends a GET request and returns the JSON body.
     pub(crate) fn get(&self, path: &str) -> Result<Value, ApiError> {
         Ok(self.send(Method::GET, path, None, &[])?.body)
     }
 
-    /// Sends a request with an optional JSON body and further headers.
+    /// Sends a request with an optional JSON body and additional headers.
     pub(crate) fn send(
         &self,
         method: Method,
@@ -204,19 +210,19 @@ impl Api {
         Ok(ApiResponse { status, body })
     }
 
-    /// Sends NDJSON; the answer is read by the caller, line by line.
+    /// Posts NDJSON and returns a reader for the response body.
     pub(crate) fn post_lines(&self, path: &str, lines: Vec<u8>) -> Result<impl Read + use<>, ApiError> {
         let response = self.exchange(Method::POST, path, "application/x-ndjson", Some(lines), &[])?;
         Ok(response.into_body().into_with_config().limit(RESPONSE_BYTES_MAX).reader())
     }
 
-    /// Opens an endless answer; the caller reads it line by line.
+    /// Opens a streaming response of unlimited length and returns a reader for its body.
     pub(crate) fn open_stream(&self, path: &str) -> Result<impl Read + use<>, ApiError> {
         let response = self.exchange(Method::GET, path, "", None, &[])?;
         Ok(response.into_body().into_with_config().limit(u64::MAX).reader())
     }
 
-    /// One request up to the answer's head; a refusal becomes a problem.
+    /// Sends a request and waits for the response headers. A non-2xx status becomes `ApiError::Problem`.
     fn exchange(
         &self,
         method: Method,
@@ -283,18 +289,18 @@ impl Api {
         }
     }
 
-    /// An answer that broke off.
+    /// Returns the error for a response whose body was interrupted.
     pub(crate) fn interrupted(&self, error: &std::io::Error) -> ApiError {
         ApiError::Unreachable { url: self.base.clone(), reason: format!("response was interrupted: {error}") }
     }
 
-    /// An answer that breaks the API's promises.
+    /// Returns the error for a response that does not conform to the API.
     pub(crate) fn unexpected(&self, reason: String) -> ApiError {
         ApiError::Unexpected { url: self.base.clone(), reason }
     }
 }
 
-/// A refusal that carries no problem document, as another program would give.
+/// Builds a `Problem` from an error response that is not a problem document, as another server might send.
 fn plain_problem(status: StatusCode, body: &[u8]) -> Problem {
     let text: String = String::from_utf8_lossy(body).chars().take(BODY_CHARS_SHOWN_MAX).collect();
     Problem {
@@ -305,7 +311,7 @@ fn plain_problem(status: StatusCode, body: &[u8]) -> Problem {
     }
 }
 
-/// Where the next page of a list begins; cursors are texts, or positions.
+/// Returns the cursor of the next page, which the API gives as a string or a stream position.
 pub(crate) fn next_page(page: &Value) -> Option<String> {
     match page.get("next") {
         Some(Value::String(cursor)) => Some(cursor.clone()),
@@ -314,7 +320,7 @@ pub(crate) fn next_page(page: &Value) -> Option<String> {
     }
 }
 
-/// A query string from the parameters that are given; empty when none is.
+/// Builds a query string, including the `?`, from the parameters that are set. Returns an empty string if none is set.
 pub(crate) fn query(parameters: &[(&str, Option<String>)]) -> String {
     let mut text = String::new();
     for (name, value) in parameters {
@@ -328,7 +334,7 @@ pub(crate) fn query(parameters: &[(&str, Option<String>)]) -> String {
     text
 }
 
-/// Percent-encodes all but the unreserved characters of RFC 3986.
+/// Percent-encodes every byte except the unreserved characters of RFC 3986.
 pub(crate) fn percent_encode(text: &str) -> String {
     let mut encoded = String::with_capacity(text.len());
     for byte in text.bytes() {

@@ -1,4 +1,4 @@
-//! `vatra audience`, and the option `--to` of the commands that write.
+//! `vatra audience`, and the `--to` option shared by commands that create records.
 
 use clap::{Args, Subcommand};
 use serde_json::{Map, Value, json};
@@ -11,13 +11,14 @@ use super::target::Target;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum AudienceCommand {
-    /// List the audiences that a node reads, with their alerts and digests.
+    /// List the audiences that this node can read, with record counts and digests.
     List,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct To {
-    /// Seal it for these members alone: codes, @GROUP of the charter, or @all. AMBER and RED need it.
+    /// Seal the record for these members only: member codes, a charter @GROUP, or @all. Required for TLP:AMBER and
+    /// TLP:RED.
     #[arg(long = "to", value_name = "MEMBER", value_delimiter = ',')]
     pub(crate) audience: Option<Vec<String>>,
 }
@@ -41,12 +42,12 @@ pub(crate) fn run(AudienceCommand::List: &AudienceCommand, target: &Target, out:
     Ok(Exit::Success)
 }
 
-/// The audiences that a node reads.
+/// Fetches the audiences that the node can read.
 pub(super) fn fetch(api: &Api) -> anyhow::Result<Vec<Value>> {
     Ok(list(&api.get("/api/v1/audiences")?, "items").to_vec())
 }
 
-/// Says who would be able to read an alert.
+/// Prints the members that would be able to read an alert.
 pub(super) fn print_preview(preview: &Value, out: &mut Printer) -> anyhow::Result<()> {
     if out.is_json() {
         return Ok(out.json(preview)?);
@@ -59,7 +60,7 @@ pub(super) fn print_preview(preview: &Value, out: &mut Printer) -> anyhow::Resul
     Ok(())
 }
 
-/// A record's title for a line of a list, behind its label if that is restricted.
+/// Returns `title`, prefixed with the TLP label if the record is sealed.
 pub(super) fn labelled(record: &Value, title: &str) -> String {
     match record.get("audience") {
         Some(_) => format!("[{}] {title}", text(record, "tlp").to_uppercase()),

@@ -1,4 +1,4 @@
-//! `vatra audit`, and the lines that other commands add to the log.
+//! `vatra audit`, and the recording of administrative CLI commands in the audit log.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::io;
@@ -17,33 +17,33 @@ use super::input;
 use super::print::{self, Printer};
 use super::target::Target;
 
-/// Faults that are named.
+/// Maximum number of verification errors that are reported.
 const FAULTS_MAX: usize = 20;
 
 #[derive(Debug, Subcommand)]
 #[command(after_help = "Use --dir to select a node directory (running or stopped) or a member's key directory.")]
 pub(crate) enum AuditCommand {
-    /// List the latest acts.
+    /// List the most recent audit events.
     List {
-        /// Only since then: how long ago, as 8h, or a time, as 2026-12-17T22:00.
+        /// List only events since a duration ago (8h) or a time (2026-12-17T22:00).
         #[arg(long, value_name = "TIME", value_parser = input::past)]
         since: Option<WallMs>,
-        /// Only with this text in who did it, what, or to what.
+        /// List only events whose actor, action or subjects contain this text.
         #[arg(long)]
         text: Option<String>,
-        /// Most acts to list.
+        /// Maximum number of events to list.
         #[arg(long, value_name = "N", default_value_t = 50)]
         limit: usize,
     },
-    /// Check the chain, and print the last hash for you to note elsewhere.
+    /// Verify the hash chain and print the last hash, which you should record elsewhere.
     Verify {
-        /// An export to check instead.
+        /// Exported log to verify instead of the log in --dir.
         file: Option<PathBuf>,
-        /// A hash that was noted earlier: it must still be in the chain.
+        /// Previously recorded hash that must still be in the chain.
         #[arg(long, value_name = "HASH")]
         head: Option<String>,
     },
-    /// Write the whole log to standard output, one JSON object per line.
+    /// Write the entire log to standard output as NDJSON.
     Export,
 }
 
@@ -140,7 +140,8 @@ fn verify(target: &Target, file: Option<PathBuf>, mut head: Option<String>, out:
     Ok(if faults.is_empty() { Exit::Success } else { Exit::Failure })
 }
 
-/// Logs a command that has worked on keys, charters, tokens, peers or stores, in each node's or member's directory that it names.
+/// Records an administrative command (on keys, charters, tokens, peers or stores) in the audit log of every node or
+/// member directory among its arguments.
 pub(super) fn record_command(mut matches: &ArgMatches, code: ExitCode) {
     let mut words = Vec::new();
     while let Some((word, inner)) = matches.subcommand() {
@@ -160,6 +161,7 @@ pub(super) fn record_command(mut matches: &ArgMatches, code: ExitCode) {
     let token =
         values("token").next().map(|token| token.to_string_lossy().into_owned()).filter(|token| !token.is_empty());
     let arguments = std::env::args_os().skip(1).map(|argument| argument.to_string_lossy().into_owned());
+    // Omit the argument that contains the API token, so that the secret never reaches the log.
     let subjects = arguments
         .filter(|argument| {
             !words.contains(&&**argument) && token.as_ref().is_none_or(|token| !argument.ends_with(token))

@@ -1,4 +1,4 @@
-//! `vatra node backup`, `restore` and `clone`: a node's store, copied, put back, or taken along.
+//! `vatra node backup`, `restore` and `clone`.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -23,46 +23,46 @@ use crate::founding::MemberKeys;
 
 #[derive(Debug, Args)]
 pub(crate) struct BackupArgs {
-    /// Directory of the node; it may run.
+    /// Node directory. The node may be running.
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
-    /// Directory to make for the backup. Keys are not part of it.
+    /// Backup directory to create. Backups do not include keys.
     #[arg(long, value_name = "DIR")]
     to: PathBuf,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct RestoreArgs {
-    /// Directory of the node; the node must not run.
+    /// Node directory. The node must be stopped.
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
-    /// What `vatra node backup` made, a copy of the node's directory, or a copy of its store.
+    /// Source: a backup made by `vatra node backup`, or a copy of the node directory or of its store.
     #[arg(long, value_name = "DIR")]
     from: PathBuf,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct CloneArgs {
-    /// Directory of the node to take the store from; the node must not run.
+    /// Directory of the source node, which must be stopped.
     #[arg(long, value_name = "DIR")]
     from: PathBuf,
-    /// Directory to make for the new node; existing files are never overwritten.
+    /// Directory to create for the new node. Existing files are never overwritten.
     #[arg(long, value_name = "DIR")]
     to: PathBuf,
-    /// Directory of the member, with its root.key: it certifies the new node's key.
+    /// Key directory of the member, whose root.key certifies the new node's key.
     #[arg(long, value_name = "DIR")]
     member: PathBuf,
-    /// Name of the new node, as kyiv-2.
+    /// Name of the new node, such as kyiv-2.
     #[arg(long, value_name = "NAME")]
     node: String,
-    /// Name of its site; the one of the first node by default.
+    /// Site of the new node (default: the source node's site).
     #[arg(long, value_name = "NAME")]
     site: Option<String>,
-    /// UDP address that the new node listens on for links.
+    /// UDP address (IP:PORT) on which the new node listens for links.
     #[arg(long, value_name = "ADDR")]
     mesh: SocketAddr,
-    /// TCP address that the new node serves its API on.
-    // The global --api is a text, and one option has one type.
+    /// TCP address (IP:PORT) on which the new node serves its API.
+    // Stored as a string because clap requires the same type as the global `--api` option.
     #[arg(long, value_name = "ADDR", value_parser = parse_socket_address)]
     api: String,
 }
@@ -71,7 +71,7 @@ pub(crate) fn backup(args: &BackupArgs, target: &Target, out: &mut Printer) -> a
     let config = NodeConfig::load(&args.dir)?;
     let is_running = matches!(StoreLock::acquire(&config.store.path), Err(OpenError::Locked { .. }));
     let manifest = if is_running {
-        // The node says nothing while it copies.
+        // The node sends nothing until the snapshot is complete, so use a long timeout.
         target.connect_with_timeout(Duration::from_secs(3_600))?.send(Method::POST, "/api/v1/snapshot", None, &[])?;
         maintenance::back_up_snapshot(&config, &args.to, input::now())?
     } else {
@@ -126,7 +126,7 @@ pub(crate) fn clone(args: &CloneArgs, out: &mut Printer) -> anyhow::Result<Exit>
         engine: source.store.engine,
     };
     anyhow::ensure!(args.node != source.name, "--node {}: the source node has this name; choose another", args.node);
-    // Every address of a machine is another one on another machine.
+    // A wildcard address does not conflict if the new node runs on another host.
     let is_taken = args.mesh == source.mesh.listen && !args.mesh.ip().is_unspecified();
     anyhow::ensure!(!is_taken, "--mesh {}: the source node listens on this address; choose another", args.mesh);
     plan.check(&args.to)?;
@@ -153,8 +153,9 @@ pub(crate) fn clone(args: &CloneArgs, out: &mut Printer) -> anyhow::Result<Exit>
     Ok(Exit::Success)
 }
 
-/// Gives the new node the peers of the first one, and makes the two each other's peers where their addresses say
-/// how they are reached. Says whether they are.
+/// Copies the source node's peers to the new node.
+///
+/// If neither node listens on a wildcard address, also adds each node as a peer of the other and returns `true`.
 fn configure_peers(args: &CloneArgs, source: &NodeConfig, certificate: &SignedCertificate) -> anyhow::Result<bool> {
     let mut peers: Vec<PeerAddition> = source
         .peers

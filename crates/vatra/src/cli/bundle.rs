@@ -1,4 +1,4 @@
-//! `vatra bundle`: entries as a file, for where no link leads.
+//! `vatra bundle`: offline transfer of entries between nodes that have no network path.
 
 mod export;
 mod files;
@@ -19,70 +19,70 @@ use super::target::Target;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum BundleCommand {
-    /// Write entries as a file, to be carried to another node by hand.
+    /// Export entries to a bundle file for offline transfer to another node.
     ///
-    /// The file has a signed manifest, the charter, the entries, urgent ones first, and a signed end. It is written
-    /// under another name and takes its own when it is whole and on the disk; an export that was interrupted is
-    /// simply run again.
+    /// A bundle contains a signed manifest, the charter, the entries (highest priority first) and a signed trailer. It
+    /// is written under a temporary name and renamed once it is complete and on disk. If an export is interrupted, run
+    /// it again.
     Export(ExportArgs),
-    /// Show what a bundle, a receipt or a frontier file holds, and whether it is whole and signed. Needs no node.
+    /// Show and verify the contents of a bundle, receipt or frontier file (no node required).
     Inspect(InspectArgs),
-    /// Take a bundle in, and write a receipt to carry back.
+    /// Import a bundle and write a receipt for the sender.
     ///
-    /// All of the file is checked before any of it is applied: one that is damaged, cut off, forged or of another
-    /// federation changes nothing. Importing again does no harm; an import that was interrupted is run again and
-    /// goes on from there.
+    /// The whole file is verified before any entry is applied, so a bundle that is corrupt, truncated, forged or from
+    /// another federation changes nothing. Importing is idempotent. If an import is interrupted, run it again to
+    /// resume.
     Import(ImportArgs),
-    /// Print a signed file that says how far the node holds the logs, for the other side's export --since.
+    /// Print this node's signed frontier file, for use with `export --since` on another node.
     ///
-    /// With --json what it says is printed instead, as `vatra bundle inspect` shows it; that is no file for --since.
+    /// The frontier lists the height of each log that this node stores. With --json, the decoded contents are printed
+    /// as by `vatra bundle inspect`; that output cannot be used with --since.
     Frontier,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct ExportArgs {
-    /// File to write.
+    /// Bundle file to write.
     file: PathBuf,
-    /// Leave out what this receipt or frontier file of the other side covers.
+    /// Omit entries covered by this receipt or frontier file from the receiving node.
     #[arg(long, value_name = "FRONTIER", conflicts_with = "receiver")]
     since: Option<PathBuf>,
-    /// Leave out what every node of this member is known to hold; what was not heard lately counts as not held.
+    /// Omit entries that every node of this member is known to have. Only recent reports from those nodes count.
     #[arg(long = "for", value_name = "MEMBER")]
     receiver: Option<MemberCode>,
-    /// Seal the whole file to the member of --to: its courier learns nothing but its size.
+    /// Encrypt the whole file for the member given with --to, so that a courier learns only its size.
     #[arg(long, requires = "to")]
     sealed: bool,
-    /// The member that alone can open the file.
+    /// Member that can decrypt the sealed bundle.
     #[arg(long, value_name = "MEMBER", requires = "sealed")]
     to: Option<MemberCode>,
-    /// Replace a file that is there.
+    /// Overwrite the file if it exists.
     #[arg(long)]
     force: bool,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct InspectArgs {
-    /// The file.
+    /// Bundle, receipt or frontier file.
     file: PathBuf,
-    /// Check it against this charter file; by default against the charter that it brings, which only shows that it
-    /// agrees with itself.
+    /// Charter file to verify against (default: the charter inside the bundle, which proves only internal consistency).
     #[arg(long, value_name = "CHARTER")]
     charter: Option<PathBuf>,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct ImportArgs {
-    /// The bundle.
+    /// Bundle file to import.
     file: PathBuf,
-    /// Where the receipt goes; by default beside the bundle, as FILE.receipt.
+    /// Receipt file to write (default: FILE.receipt, next to the bundle).
     #[arg(long, value_name = "RECEIPT")]
     receipt: Option<PathBuf>,
-    /// Replace a receipt, or another file, that is there.
+    /// Overwrite the receipt file if it exists.
     #[arg(long)]
     force: bool,
 }
 
-/// Runs a bundle command.
+/// Runs a `vatra bundle` subcommand.
 pub(crate) fn run(command: BundleCommand, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     match command {
         BundleCommand::Export(args) => export::run(&args, target, out),

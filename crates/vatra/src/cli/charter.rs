@@ -1,5 +1,6 @@
-//! `vatra charter`: epochs drafted, signed in copies and put together, all offline; only a revocation asks a node how
-//! far it holds the logs.
+//! `vatra charter`: drafts charter epochs, signs copies of a draft and merges the signatures.
+//!
+//! All subcommands work offline except `revoke`, which queries a node for the heights of the revoked key's logs.
 
 mod found;
 mod revoke;
@@ -27,88 +28,89 @@ pub(super) use self::revoke::{RevocationPlan, RevokedNode, plan_revocation};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum CharterCommand {
-    /// Found a federation: the founder signs, and takes in whoever asked to join.
+    /// Found a federation and admit the members that requested to join.
     Found(found::FoundArgs),
-    /// Draft the first epoch of a federation, or the next epoch of a charter.
+    /// Draft the first epoch of a federation, or the next epoch of an existing charter.
     New(NewArgs),
-    /// Add members to a draft, or replace them.
+    /// Add or replace members in a draft.
     Add(AddArgs),
     /// Remove a member from a draft.
     Remove(RemoveArgs),
-    /// Name a set of members in a draft, which writers can then address as @NAME.
+    /// Define a group of members in a draft, which can then be addressed as @NAME.
     Group {
-        /// Draft file.
+        /// Charter draft file.
         draft: PathBuf,
-        /// Its name, as UA-LT.
+        /// Group name, such as UA-LT.
         name: String,
-        /// Its members; without any the group is removed.
+        /// Member codes (comma-separated). Omit them to remove the group.
         #[arg(value_name = "MEMBER", value_delimiter = ',')]
         members: Vec<MemberCode>,
     },
-    /// Say in a draft after what time ended and expired alerts are pruned.
+    /// Set the retention period in a draft, after which closed and expired alerts are pruned.
     Retention {
-        /// Draft file.
+        /// Charter draft file.
         draft: PathBuf,
-        /// The time, as 400d; without one they are kept for ever.
+        /// Retention period, such as 400d. Omit it to keep alerts indefinitely.
         time: Option<humantime::Duration>,
-        /// Members that are gone: pruning does not wait until they hold an alert.
+        /// Members that pruning does not wait for, because they are permanently offline (comma-separated).
         #[arg(long, value_name = "MEMBER", value_delimiter = ',', requires = "time")]
         waive: Vec<MemberCode>,
     },
-    /// Revoke a node's key in a draft; a running node says how far its logs stay valid.
+    /// Revoke a node key in a draft (queries a running node for the last valid entries).
     Revoke(revoke::RevokeArgs),
     /// Sign a draft with a member's root key.
     Sign(SignArgs),
-    /// Verify a charter or a draft; put a draft and its signed copies together into a charter, and that into force.
+    /// Verify a charter or draft, merge signed copies of a draft, and install the result.
     Verify(VerifyArgs),
-    /// Show what a charter, a draft or a request to join says; with --dir the charter in force at a node.
+    /// Show a charter, draft or join request, or the current charter of the node in --dir.
     Show(ShowArgs),
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct NewArgs {
-    /// Name of a new federation of which all members sign the first epoch; `vatra charter found` needs fewer steps.
+    /// Name of a new federation whose first epoch all members sign. `vatra charter found` takes fewer steps.
     #[arg(long, value_name = "NAME", conflicts_with = "from")]
     federation: Option<String>,
-    /// Charter that the draft continues; the one in force at the node of --dir unless it is given.
+    /// Charter file to extend (default: the current charter of the node in --dir).
     #[arg(long, value_name = "CHARTER")]
     from: Option<PathBuf>,
-    /// Requests of members to take in at once.
+    /// Join request of a member to add to the draft. Can be repeated.
     #[arg(long = "member", value_name = "FILE")]
     members: Vec<PathBuf>,
-    /// Draft file to write.
+    /// Path of the draft file to create.
     #[arg(long, value_name = "DRAFT")]
     out: PathBuf,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct AddArgs {
-    /// Draft file.
+    /// Charter draft file.
     draft: PathBuf,
-    /// Their requests to join, or their `member.toml`.
+    /// Join requests or `member.toml` files of the members.
     #[arg(required = true, value_name = "FILE")]
     members: Vec<PathBuf>,
-    /// Add them as observers: they read and relay, but originate and vote on nothing.
+    /// Add the members as observers, which read and relay but cannot publish alerts or vote.
     #[arg(long)]
     observer: bool,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct RemoveArgs {
-    /// Draft file.
+    /// Charter draft file.
     draft: PathBuf,
-    /// Code of the member.
+    /// Code of the member to remove.
     code: MemberCode,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct SignArgs {
-    /// Draft file; the signature is added to it.
+    /// Charter draft file, to which the signature is added.
     draft: PathBuf,
-    /// Directory of the member that signs, with its root.key.
+    /// Key directory of the signing member (contains root.key).
     #[arg(long, value_name = "DIR")]
     member: PathBuf,
-    /// Sign although the member has signed another draft of this epoch, which everybody has given up.
+    /// Sign even if the member has signed a different draft of this epoch. Use only if all members have abandoned that
+    /// draft.
     #[arg(long)]
     force: bool,
 }
@@ -118,23 +120,23 @@ pub(crate) struct SignArgs {
     after_help = "With --dir, a draft that has enough signatures is installed on that node, which replicates it to the others."
 )]
 pub(crate) struct VerifyArgs {
-    /// Charter or draft file.
+    /// Charter or draft file to verify.
     file: PathBuf,
-    /// Copies of the draft that were signed elsewhere.
+    /// Copies of the draft signed by other members.
     #[arg(value_name = "COPY")]
     copies: Vec<PathBuf>,
-    /// Write the charter with the new epoch here, once enough members have signed.
+    /// Write the charter with the new epoch to this file, if enough members have signed.
     #[arg(long, value_name = "CHARTER")]
     out: Option<PathBuf>,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct ShowArgs {
-    /// Charter, draft or request; the charter in force at the node of --dir unless it is given.
+    /// Charter, draft or join request file (default: the current charter of the node in --dir).
     file: Option<PathBuf>,
 }
 
-/// Runs a charter command.
+/// Runs a `vatra charter` subcommand.
 pub(crate) fn run(command: CharterCommand, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     match command {
         CharterCommand::Found(args) => found::run(&args, out),
@@ -209,6 +211,7 @@ fn sign(args: &SignArgs, out: &mut Printer) -> anyhow::Result<Exit> {
     let mut draft = CharterDraft::read(&args.draft)?;
     let member = MemberKeys::load(&args.member)?;
     let votes = draft.sign(&member)?;
+    // Record the signature before saving the draft: this step fails if the member has signed a different draft.
     record_signature(&args.member, &draft.to_sign()?, args.force)?;
     draft.replace(&args.draft)?;
     if out.is_json() {
@@ -312,7 +315,7 @@ fn show(args: &ShowArgs, target: &Target, out: &mut Printer) -> anyhow::Result<E
     Ok(Exit::Success)
 }
 
-/// What somebody who asks to join says of itself, with the fingerprint of the keys that are in the file.
+/// Prints a join request. The fingerprint is computed from the keys in the file.
 fn show_request(member: &PublicMember, out: &mut Printer) -> anyhow::Result<Exit> {
     let fingerprint = member.fingerprint();
     if out.is_json() {
@@ -330,7 +333,7 @@ fn show_request(member: &PublicMember, out: &mut Printer) -> anyhow::Result<Exit
 }
 
 fn print_draft(draft: &CharterDraft, out: &mut Printer) -> anyhow::Result<Exit> {
-    // A draft without a full member is not yet an epoch that anybody could sign.
+    // Votes are undefined until the draft has at least one full member.
     let votes = if draft.members().iter().any(|member| member.role == MemberRole::Member) {
         Some(draft.votes()?)
     } else {
@@ -368,7 +371,7 @@ fn codes(members: &[MemberCode]) -> String {
     if codes.is_empty() { "no members".to_owned() } else { codes.join(", ") }
 }
 
-/// What a signature of the draft agrees to.
+/// Prints the draft's changes from the previous epoch, which are what a signer approves.
 fn print_changes(draft: &CharterDraft, out: &mut Printer) -> anyhow::Result<()> {
     if draft.epoch_number() == 1 {
         return Ok(());

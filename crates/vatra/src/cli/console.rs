@@ -1,4 +1,4 @@
-//! `vatra console`: the address of a node's console, with a code that signs the browser in once.
+//! `vatra console`: prints and opens the console URL with a single-use login code.
 
 use std::process::{Command, Stdio};
 
@@ -13,8 +13,8 @@ use super::target::Target;
 
 #[derive(Debug, Args)]
 pub(crate) struct ConsoleArgs {
-    /// Only print the address. For machines with other users: they see the arguments of a browser that is opened, and
-    /// could sign in before it.
+    /// Print the URL without opening a browser. Use this on shared hosts, where other users could read the URL from the
+    /// process list and sign in first.
     #[arg(long)]
     no_open: bool,
 }
@@ -30,7 +30,7 @@ pub(crate) fn run(args: &ConsoleArgs, target: &Target, out: &mut Printer) -> any
     out.line(&address)?;
     print::hint("this URL signs in one browser and expires in one minute");
     if !args.no_open && print::stderr_is_terminal() {
-        // Where there is no desktop the address is there to be copied.
+        // Ignore failure: on a host without a desktop, the user copies the printed URL.
         let _ = Command::new("xdg-open")
             .arg(&address)
             .stdin(Stdio::null())

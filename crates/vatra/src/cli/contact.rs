@@ -1,4 +1,4 @@
-//! `vatra contact`: this member's roster, and the rosters of the others.
+//! `vatra contact`: manages this member's roster and reads the rosters of other members.
 
 mod fields;
 
@@ -19,31 +19,31 @@ use super::print::{self, Printer};
 use super::status::{effective_status, flat, text};
 use super::target::Target;
 
-/// Most contacts that one request asks for.
+/// Maximum number of contacts per list request.
 const PAGE_ITEMS_MAX: usize = 200;
-/// Most contacts of one listing.
+/// Maximum number of contacts that one command lists.
 const LIST_ITEMS_MAX: usize = 100_000;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ContactCommand {
     /// Add a contact to this member's roster.
     Add(AddArgs),
-    /// List contacts, of all members or of one.
+    /// List the contacts of all members or of one member.
     List(ListArgs),
-    /// Show one contact.
+    /// Show a contact.
     Show(IdArgs),
-    /// Change fields of a contact.
+    /// Update a contact.
     Update(UpdateArgs),
-    /// Remove a contact: it has left.
+    /// Remove a contact by marking it as having left.
     Remove(IdArgs),
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct AddArgs {
-    /// Take the contact from a JSON file, or from standard input with `-`; options override its fields.
+    /// Read the contact from a JSON file, or from standard input with `-`. Options override its fields.
     #[arg(long, value_name = "FILE|-")]
     file: Option<PathBuf>,
-    /// Id of the contact where it comes from: adding it twice makes one contact.
+    /// ID of the contact in its source system. Adding the same ID again does not create a duplicate.
     #[arg(long, value_name = "ID")]
     external_id: Option<String>,
     #[command(flatten)]
@@ -54,38 +54,38 @@ pub(crate) struct AddArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct ListArgs {
-    /// Only the roster of this member.
+    /// List only this member's roster.
     #[arg(long, value_name = "MEMBER")]
     member: Option<MemberCode>,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct IdArgs {
-    /// Id of the contact; its first 8 digits or its code will do.
+    /// Contact ID, its first 8 or more digits, or the contact's reference code.
     id: RecordPrefix,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct UpdateArgs {
-    /// Id of the contact; its first 8 digits or its code will do.
+    /// Contact ID, its first 8 or more digits, or the contact's reference code.
     id: RecordPrefix,
-    /// Take the changed fields from a JSON file, or from standard input with `-`.
+    /// Read the changed fields from a JSON file, or from standard input with `-`.
     #[arg(long, value_name = "FILE|-")]
     file: Option<PathBuf>,
-    /// Clear a field.
+    /// Fields to clear (comma-separated).
     #[arg(long, value_name = "FIELD", value_delimiter = ',')]
     clear: Vec<String>,
-    /// Add one element to a list field; a VALUE that starts with { is JSON.
+    /// Add an element to a list field. A VALUE that starts with { is parsed as JSON.
     #[arg(long, value_name = "FIELD=VALUE", value_parser = input::pair)]
     add: Vec<(String, Value)>,
-    /// Remove one element from a list field by its key: its value, or its id, URL or number.
+    /// Remove an element from a list field. KEY is the element's value, ID, URL or number.
     #[arg(long, value_name = "FIELD=KEY", value_parser = input::field_key)]
     remove: Vec<(String, String)>,
     #[command(flatten)]
     fields: ContactFields,
 }
 
-/// Runs a contact command.
+/// Runs a `vatra contact` subcommand.
 pub(crate) fn run(command: ContactCommand, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     match command {
         ContactCommand::Add(args) => add(&args, target, out),
@@ -106,7 +106,7 @@ fn add(args: &AddArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exi
         return Err(usage("no contact fields given; specify at least --name, or use --file"));
     }
     args.to.add_to(&mut contact);
-    // A repeat by anything between here and the node makes no second contact.
+    // The idempotency key prevents a duplicate contact if an intermediary retries the request.
     let key = uuid::Uuid::new_v4().to_string();
     let headers = [("idempotency-key", key.as_str())];
     let response = target.connect()?.send(Method::POST, "/api/v1/contacts", Some(&Value::Object(contact)), &headers)?;
@@ -145,7 +145,7 @@ fn list(args: &ListArgs, target: &Target, out: &mut Printer) -> anyhow::Result<E
     Ok(Exit::Success)
 }
 
-/// Whether a key's time has passed by this machine's clock.
+/// Returns whether a contact's public key has expired according to the local clock.
 fn has_expired(key: &Value) -> bool {
     let expires = key.get("expires").and_then(|expires| WallMs::deserialize(expires).ok());
     expires.is_some_and(|expires| expires <= input::now())

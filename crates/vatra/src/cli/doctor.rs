@@ -1,4 +1,4 @@
-//! `vatra doctor`: what is wrong with a node, what it means and what to do.
+//! `vatra doctor`: prints a node's health findings and their remedies.
 
 use std::time::Duration;
 
@@ -19,12 +19,12 @@ use super::target::Target;
      not count as a problem."
 )]
 pub(crate) struct DoctorArgs {
-    /// Look at the directory alone, without asking the node; it must not run.
+    /// Inspect only the node directory, without contacting the node. The node must be stopped.
     #[arg(long)]
     stopped: bool,
 }
 
-/// Asks a running node, or looks at the directory of a stopped one, and prints what was found.
+/// Queries a running node, or inspects the directory of a stopped node, and prints the findings.
 pub(crate) fn run(args: &DoctorArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let (diagnosis, source) = examine(args, target)?;
     let is_healthy = diagnosis.get("healthy").and_then(Value::as_bool).unwrap_or(false);
@@ -45,10 +45,10 @@ pub(crate) fn run(args: &DoctorArgs, target: &Target, out: &mut Printer) -> anyh
     Ok(exit)
 }
 
-/// A node that says nothing for so long is ill: its directory then tells more.
+/// Timeout for the diagnosis request. After it expires, the node directory is inspected instead.
 const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// Where a diagnosis came from.
+/// Origin of a diagnosis.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum DiagnosisSource {
     Node,
@@ -64,11 +64,12 @@ fn examine(args: &DoctorArgs, target: &Target) -> anyhow::Result<(Value, Diagnos
             Err(error) => {
                 let is_unavailable = match error.downcast_ref() {
                     Some(ApiError::Unreachable { .. }) => true,
-                    // It is stopping, or has too much to do.
+                    // The node is shutting down or overloaded.
                     Some(ApiError::Problem(problem)) => problem.status == 503,
                     _ => false,
                 };
-                // Without a token it cannot be asked. If it answers a probe, nothing is wrong but that.
+                // An I/O error means that the token could not be read. If the node is alive, report that error instead
+                // of diagnosing the directory.
                 let lacks_token = error.downcast_ref::<std::io::Error>().is_some();
                 if lacks_token && is_responding(target) {
                     return Err(error);
@@ -86,7 +87,7 @@ fn examine(args: &DoctorArgs, target: &Target) -> anyhow::Result<(Value, Diagnos
     Ok((serde_json::to_value(health::diagnose_offline(dir, api_error.as_deref())?)?, DiagnosisSource::Directory))
 }
 
-/// Whether anybody answers where the node's API is.
+/// Returns whether a server responds at the node's API address.
 fn is_responding(target: &Target) -> bool {
     let api = target.connect_without_token();
     api.is_ok_and(|api| !matches!(api.get("/livez"), Err(ApiError::Unreachable { .. })))
@@ -133,7 +134,7 @@ fn finding_lines(finding: &Value) -> Vec<String> {
     lines
 }
 
-/// Columns of a finding's text, behind its label.
+/// Width of a finding's text in columns, excluding the severity label.
 const WIDTH: usize = 91;
 const INDENT: &str = "         ";
 

@@ -1,4 +1,4 @@
-//! `vatra duty`: what a duty desk has to know, on one screen, and as a text for the next shift.
+//! `vatra duty`: the duty desk summary, as terminal tables or as a Markdown shift handover.
 
 use std::fmt::Write as _;
 
@@ -15,19 +15,19 @@ use super::print::{self, Printer, truncate};
 use super::status::{format_time, text};
 use super::target::Target;
 
-/// Lines of a list on the screen; the rest is counted.
+/// Maximum number of rows per table. Further alerts are only counted.
 const LINES_MAX: usize = 12;
-/// Columns of a title.
+/// Width of the title column in characters.
 const TITLE_CHARS: usize = 46;
-/// The same beside the members that lack the alert.
+/// Width of the title column in the table that also lists undelivered members.
 const TITLE_CHARS_NARROW: usize = 32;
-/// Columns of the name of whoever has an alert.
+/// Width of the assignee column in characters.
 const CLAIMANT_CHARS: usize = 14;
 
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = false)]
 pub(crate) struct DutyArgs {
-    /// Since when alerts count as new, as 8h or 2026-12-17T22:00; the last 12 hours unless it is given.
+    /// Treat alerts as new since a duration ago (8h) or a time (2026-12-17T22:00). Default: the last 12 hours.
     #[arg(long, value_name = "TIME", value_parser = input::past, global = true)]
     since: Option<WallMs>,
     #[command(subcommand)]
@@ -36,11 +36,11 @@ pub(crate) struct DutyArgs {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum DutyCommand {
-    /// Write the same as Markdown, to hand over the shift.
+    /// Print the summary as Markdown for a shift handover.
     Handover,
 }
 
-/// One of the lists: its field, its heading on the screen and in the hand-over.
+/// One section of the summary: its field in the API response and its heading.
 struct Section {
     field: &'static str,
     heading: &'static str,
@@ -70,7 +70,7 @@ fn items<'a>(duty: &'a Value, field: &str) -> &'a [Value] {
     duty.get(field).and_then(Value::as_array).map_or(&[], Vec::as_slice)
 }
 
-/// How many alerts a list has; a full one may have left some out.
+/// Formats the length of a list. A list at the API's limit may be truncated.
 fn count(alerts: &[Value]) -> String {
     if alerts.len() < DUTY_ALERTS_MAX { alerts.len().to_string() } else { format!("{DUTY_ALERTS_MAX} or more") }
 }
@@ -79,7 +79,7 @@ fn missing(alert: &Value) -> String {
     items(alert, "missing").iter().filter_map(Value::as_str).collect::<Vec<_>>().join(", ")
 }
 
-/// Who of this site has an alert.
+/// Returns the name of the operator at this site who has claimed the alert, or an empty string.
 fn assignee(alert: &Value) -> String {
     let by = alert.pointer("/claim/by").and_then(Value::as_str).unwrap_or_default();
     truncate(by, CLAIMANT_CHARS)
@@ -146,7 +146,7 @@ fn contact_name(call: &Value) -> String {
     }
 }
 
-/// The hand-over as Markdown, which reads as plain text too.
+/// Renders the shift handover as Markdown that is also readable as plain text.
 fn handover(duty: &Value) -> String {
     let mut page = format!(
         "# Shift handover, {} UTC\n\nSince {} UTC.\n",
@@ -190,7 +190,7 @@ fn handover(duty: &Value) -> String {
     page
 }
 
-/// A text of somebody else's, in which Markdown finds no links and no markup.
+/// Escapes Markdown syntax in untrusted text, so that it cannot produce links or markup.
 fn escape_markdown(text: &str) -> String {
     let mut escaped = String::new();
     for character in print::sanitize(text).chars() {

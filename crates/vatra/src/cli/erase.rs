@@ -1,4 +1,4 @@
-//! `vatra erase`.
+//! `vatra erase`: erases a record on all nodes and tracks each member's confirmation.
 
 use clap::{Args, Subcommand};
 use serde_json::json;
@@ -17,10 +17,10 @@ use crate::cli::status::{list, text};
          fetched."
 )]
 pub(crate) struct EraseArgs {
-    /// The whole id of the alert or contact, as `show` gives it.
+    /// Full ID of the alert or contact, as printed by `show`.
     #[arg(required = true)]
     id: Option<RecordId>,
-    /// Why. Do not repeat what is to be erased: the reason is kept.
+    /// Reason for the erasure. It is retained, so do not include the data being erased.
     #[arg(long, required = true, value_name = "TEXT")]
     reason: Option<String>,
     #[command(subcommand)]
@@ -29,9 +29,9 @@ pub(crate) struct EraseArgs {
 
 #[derive(Debug, Subcommand)]
 enum EraseCommand {
-    /// Show each member's receipt.
+    /// Show which members have confirmed an erasure.
     Status {
-        /// The whole id of the erased record.
+        /// Full ID of the erased record.
         id: RecordId,
     },
 }

@@ -1,4 +1,4 @@
-//! `vatra exercise`.
+//! `vatra exercise`: controls exercises, plays their scripts and writes after-action reports.
 
 mod html;
 mod player;
@@ -24,54 +24,54 @@ use super::target::Target;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ExerciseCommand {
-    /// Start an exercise, as its controller.
+    /// Start an exercise with this member as its controller.
     Start {
-        /// Up to 32 letters, digits and hyphens.
+        /// Exercise name: up to 32 letters, digits and hyphens.
         name: String,
-        /// Who takes part: codes, @GROUP of the charter, or @all.
+        /// Participants: member codes, a charter @GROUP, or @all (comma-separated).
         #[arg(long, required = true, value_name = "MEMBER", value_delimiter = ',')]
         members: Vec<String>,
-        /// When it ends by itself: RFC 3339, or a duration from now, as 48h.
+        /// Time at which the exercise ends automatically: an RFC 3339 time, or a duration from now, such as 48h.
         #[arg(long, value_name = "TIME", value_parser = input::time)]
         until: WallMs,
     },
-    /// End it for all: it takes no more alerts.
+    /// End an exercise for all participants. No further alerts are accepted.
     Stop(ExerciseName),
-    /// List exercises; with a script, show what was played and what comes next.
+    /// List exercises, or show the progress of an exercise's script.
     Status {
-        /// Only this one.
+        /// Show only this exercise.
         name: Option<String>,
-        /// Its script.
+        /// Script file (TOML) whose steps to show.
         #[arg(long, value_name = "FILE", requires = "name")]
         script: Option<PathBuf>,
     },
-    /// Play this member's part of a script. At the controller it starts the clock; it can be ended and run again.
+    /// Play this member's steps of a script. On the controller, this starts the clock. Safe to interrupt and rerun.
     Run(player::RunArgs),
-    /// Stop the script's clock.
+    /// Pause the exercise clock.
     Pause(ExerciseName),
-    /// Let the clock go on.
+    /// Resume the exercise clock.
     Resume {
         #[command(flatten)]
         which: ExerciseName,
-        /// So many times as fast as real time; as before unless it is given.
+        /// Clock speed as a multiple of real time (default: the previous speed).
         #[arg(long, value_name = "N")]
         speed: Option<u32>,
     },
-    /// Leave out an inject or a cut.
+    /// Skip an inject or a link cut.
     Skip {
         #[command(flatten)]
         which: ExerciseName,
-        /// Its id in the script.
+        /// ID of the step in the script.
         step: String,
     },
-    /// Write the after-action report.
+    /// Generate the after-action report.
     Report {
         #[command(flatten)]
         which: ExerciseName,
-        /// Its script, for the targets.
+        /// Script file (TOML) that defines the response targets.
         #[arg(long, value_name = "FILE")]
         script: Option<PathBuf>,
-        /// The HTML file to write; --json prints the same as JSON.
+        /// HTML file to write. Use --json to print the same data as JSON.
         #[arg(long, value_name = "FILE")]
         out: Option<PathBuf>,
     },
@@ -79,14 +79,14 @@ pub(crate) enum ExerciseCommand {
 
 #[derive(Debug, Args)]
 pub(crate) struct ExerciseName {
-    /// Name of the exercise.
+    /// Exercise name.
     name: String,
 }
 
-/// What a node holds of an exercise.
+/// Status and alerts of an exercise, as stored on one node.
 struct ExerciseState {
     exercise: ExerciseStatus,
-    /// The oldest first.
+    /// Alerts published by the participants, oldest first, excluding the announcement.
     alerts: Vec<AlertView>,
 }
 
@@ -103,7 +103,7 @@ impl ExerciseState {
         ExerciseTime(self.exercise.clock(at).0)
     }
 
-    /// The alert with which a step was played.
+    /// Returns the alert that was published for `step`, if the step has been played.
     fn alert(&self, step: &Step) -> Option<&AlertView> {
         self.alerts.iter().find(|alert| step.matches(alert))
     }
@@ -119,7 +119,7 @@ impl ExerciseState {
         self.alert(step).is_none() && !self.is_skipped(step)
     }
 
-    /// How far a step is, in words.
+    /// Describes the progress of a step.
     fn state(&self, step: &Step) -> String {
         let now = self.time(input::now());
         match self.alert(step) {
@@ -172,7 +172,7 @@ fn control(api: &Api, name: &str, command: &ControlCommand) -> anyhow::Result<Ex
     )?)?)
 }
 
-/// The speed at which the clock ran last; `None` if it never did.
+/// Returns the speed at which the clock last ran, or `None` if it has never been started.
 fn last_speed(exercise: &ExerciseStatus) -> Option<u32> {
     exercise
         .orders

@@ -1,4 +1,4 @@
-//! How a command ends: the exit codes, and which error leads to which.
+//! Exit codes, and the mapping from errors to exit codes.
 
 use std::io;
 use std::process::ExitCode;
@@ -8,7 +8,7 @@ use thiserror::Error;
 use super::api::ApiError;
 use super::print;
 
-/// The exit codes as `--help` and the manual pages show them.
+/// Description of the exit codes for `--help` and the manual pages.
 pub(crate) const HELP: &str = "\
 Exit codes:
   0  success
@@ -17,19 +17,19 @@ Exit codes:
   3  partial success; the failed items are listed on stderr
   4  node unreachable";
 
-/// How a command ended. The numbers are part of the command line's contract.
+/// Outcome of a command. The numeric values are a stable part of the CLI.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum Exit {
-    /// All that was asked for.
+    /// The command succeeded.
     Success = 0,
-    /// Refused by the node, or failed here.
+    /// The node rejected the request, or the command failed locally.
     Failure = 1,
-    /// The arguments are wrong.
+    /// The arguments are invalid.
     Usage = 2,
-    /// Some items were taken, others refused.
+    /// Some items succeeded and others failed.
     Partial = 3,
-    /// The node did not answer.
+    /// The node did not respond.
     Unreachable = 4,
 }
 
@@ -39,20 +39,20 @@ impl From<Exit> for ExitCode {
     }
 }
 
-/// The arguments are wrong in a way that only the command itself can see. Nothing was tried.
+/// Invalid arguments that clap cannot detect. The command has not attempted anything.
 #[derive(Debug, Error)]
 #[error("{0}")]
 pub(crate) struct UsageError(pub(crate) String);
 
-/// A usage error with this message.
+/// Returns a usage error with the given message.
 pub(crate) fn usage(message: impl Into<String>) -> anyhow::Error {
     UsageError(message.into()).into()
 }
 
-/// Prints an error once, with its chain of causes, and says how the process ends.
+/// Prints an error with its causes and any hint, and returns the exit code.
 pub(crate) fn report(error: &anyhow::Error) -> Exit {
     if is_closed_pipe(error) {
-        // The reader of our output has seen enough, as `head` does.
+        // The reader closed the pipe, as `head` does. This is not a failure.
         return Exit::Success;
     }
     let exit = classify(error);

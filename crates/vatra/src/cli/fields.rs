@@ -1,4 +1,4 @@
-//! The options that fill the fields of an alert, shared by `publish` and `update`.
+//! Command-line options for the fields of an alert, shared by `publish` and `update`.
 
 use std::str::FromStr;
 
@@ -11,113 +11,113 @@ use vatra_model::{Class, MemberCode, RecordId, WallMs};
 use super::exit::usage;
 use super::input;
 
-/// Fields of an alert as options. Lists take several values after commas or by repeating the option.
+/// Alert fields. For a list field, separate values with commas or repeat the option.
 #[derive(Debug, Default, Args)]
 #[command(next_help_heading = "Alert fields")]
 pub(crate) struct AlertFields {
-    /// What the alert is about.
+    /// Kind of alert.
     #[arg(long, value_parser = enum_parser(AlertKind::ALL, AlertKind::as_str))]
     kind: Option<AlertKind>,
-    /// Headline, at most 256 characters.
+    /// Title, up to 256 characters.
     #[arg(long, value_name = "TEXT")]
     title: Option<String>,
-    /// How bad it is.
+    /// Severity of the event.
     #[arg(long, value_parser = enum_parser(Severity::ALL, Severity::as_str))]
     severity: Option<Severity>,
-    /// Sectors concerned, as energy,transport.
+    /// Affected sectors, such as energy,transport.
     #[arg(long = "sector", value_name = "SECTOR", value_delimiter = ',',
           value_parser = enum_parser(Sector::ALL, Sector::as_str))]
     sectors: Vec<Sector>,
-    /// TLP 2.0 label.
+    /// TLP 2.0 label that limits distribution.
     #[arg(long, value_parser = enum_parser(Tlp::ALL, Tlp::as_str))]
     tlp: Option<Tlp>,
-    /// Urgency lane: flash, priority, routine or bulk; by default it follows the severity.
+    /// Priority class: flash, priority, routine or bulk (default: derived from the severity).
     #[arg(long)]
     class: Option<Class>,
-    /// Text, in Markdown.
+    /// Description in Markdown.
     #[arg(long, value_name = "TEXT")]
     body: Option<String>,
-    /// What the reader should do, in Markdown.
+    /// Recommended action in Markdown.
     #[arg(long, value_name = "TEXT")]
     instruction: Option<String>,
-    /// Language of title and body (BCP 47), as uk.
+    /// Language of the title and body as a BCP 47 tag, such as uk.
     #[arg(long, value_name = "LANG")]
     lang: Option<String>,
-    /// A translation: LANG=TITLE, or LANG={"title":..,"body":..}.
+    /// Translation: LANG=TITLE, or LANG={"title":..,"body":..}.
     #[arg(long = "translation", value_name = "LANG=TITLE", value_parser = input::pair)]
     translations: Vec<(String, Value)>,
-    /// How soon to act (CAP).
+    /// Urgency of the required action, as defined by CAP.
     #[arg(long, value_parser = enum_parser(Urgency::ALL, Urgency::as_str))]
     urgency: Option<Urgency>,
-    /// How certain it is (CAP).
+    /// Certainty of the event, as defined by CAP.
     #[arg(long, value_parser = enum_parser(Certainty::ALL, Certainty::as_str))]
     certainty: Option<Certainty>,
-    /// Confidence in percent.
+    /// Confidence as a percentage.
     #[arg(long, value_name = "0-100", value_parser = clap::value_parser!(u8).range(..=100))]
     confidence: Option<u8>,
-    /// From when the alert holds: RFC 3339, or a duration from now.
+    /// Time at which the alert takes effect: an RFC 3339 time, or a duration from now.
     #[arg(long, value_name = "TIME", value_parser = input::time)]
     effective: Option<WallMs>,
-    /// When the event begins: RFC 3339, or a duration from now.
+    /// Expected start of the event: an RFC 3339 time, or a duration from now.
     #[arg(long, value_name = "TIME", value_parser = input::time)]
     onset: Option<WallMs>,
-    /// Until when the alert holds: RFC 3339, or a duration from now, as 48h.
+    /// Expiry time: an RFC 3339 time, or a duration from now, such as 48h.
     #[arg(long, value_name = "TIME", value_parser = input::time)]
     expires: Option<WallMs>,
-    /// Countries affected (ISO 3166-1 alpha-2, or EU).
+    /// Affected countries as ISO 3166-1 alpha-2 codes, or EU.
     #[arg(long = "country", value_name = "CODE", value_delimiter = ',')]
     countries: Vec<String>,
-    /// Classification codes, as availability:outage.
+    /// Classification codes, such as availability:outage.
     #[arg(long, value_name = "CODE", value_delimiter = ',')]
     classification: Vec<String>,
-    /// Handling caveats, as no-public-reference.
+    /// Handling caveats, such as no-public-reference.
     #[arg(long, value_name = "CAVEAT", value_delimiter = ',',
           value_parser = enum_parser(Handling::ALL, Handling::as_str))]
     handling: Vec<Handling>,
-    /// A reference: a URL, or {"source":..,"url":..,"id":..}.
+    /// Reference: a URL, or {"source":..,"url":..,"id":..}.
     #[arg(long = "reference", value_name = "URL|JSON", value_parser = url_or_object)]
     references: Vec<Value>,
-    /// Vulnerability ids, as CVE-2026-1234.
+    /// Vulnerability IDs, such as CVE-2026-1234.
     #[arg(long = "vulnerability", value_name = "ID", value_delimiter = ',')]
     vulnerabilities: Vec<String>,
-    /// An indicator: {"iid":..,"type":..,"value":..}.
+    /// Indicator: {"iid":..,"type":..,"value":..}.
     #[arg(long = "indicator", value_name = "JSON", value_parser = json_object)]
     indicators: Vec<Value>,
-    /// An attachment: {"sha256":..,"size":..,"mime":..,"name":..}.
+    /// Attachment: {"sha256":..,"size":..,"mime":..,"name":..}.
     #[arg(long = "attachment", value_name = "JSON", value_parser = json_object)]
     attachments: Vec<Value>,
-    /// A line of the timeline: a text (dated now), or {"at":..,"author":..,"text":..}.
+    /// Timeline entry: text (timestamped now), or {"at":..,"author":..,"text":..}.
     #[arg(long, value_name = "TEXT|JSON", value_parser = timeline)]
     timeline: Vec<Value>,
-    /// Alerts that this one replaces.
+    /// Full IDs of the alerts that this alert supersedes.
     #[arg(long, value_name = "ID", value_delimiter = ',')]
     supersedes: Vec<RecordId>,
-    /// Alerts that belong to this one.
+    /// Full IDs of related alerts.
     #[arg(long, value_name = "ID", value_delimiter = ',')]
     related: Vec<RecordId>,
-    /// Actions wanted, as acknowledge-by,patch.
+    /// Requested actions, such as acknowledge-by,patch.
     #[arg(long = "action", value_name = "ACTION", value_delimiter = ',',
           value_parser = enum_parser(Action::ALL, Action::as_str))]
     actions: Vec<Action>,
 }
 
-/// Fields that only a new alert takes.
+/// Fields that can be set only when an alert is created.
 #[derive(Debug, Default, Args)]
 #[command(next_help_heading = "Alert fields")]
 pub(crate) struct CreationFields {
-    /// Play it in this exercise: only its members read it, and nobody takes it for real.
+    /// Publish in this exercise. The alert is marked as an exercise, and only participants can read it.
     #[arg(long, value_name = "NAME")]
     exercise: Option<String>,
-    /// Members that may edit the alert; by default its owner alone.
+    /// Members allowed to edit the alert (comma-separated; default: only the owner).
     #[arg(long = "writer", value_name = "MEMBER", value_delimiter = ',')]
     writers: Vec<MemberCode>,
-    /// Id of the alert where it comes from: publishing it twice makes one alert.
+    /// ID of the alert in its source system. Publishing the same ID again does not create a duplicate.
     #[arg(long, value_name = "ID")]
     external_id: Option<String>,
 }
 
 impl AlertFields {
-    /// The fields that were given, as JSON.
+    /// Returns the specified fields as a JSON object.
     pub(crate) fn to_json(&self) -> anyhow::Result<Map<String, Value>> {
         let mut fields = Map::new();
         let texts =
@@ -161,7 +161,7 @@ impl AlertFields {
 }
 
 impl CreationFields {
-    /// Adds the fields that were given to those of the alert.
+    /// Adds the specified fields to the alert's JSON object.
     pub(crate) fn add_to(&self, fields: &mut Map<String, Value>) {
         insert(fields, "exercise", self.exercise.as_ref().map(|name| json!(name)));
         insert(fields, "writers", (!self.writers.is_empty()).then(|| json!(self.writers)));
@@ -169,7 +169,7 @@ impl CreationFields {
     }
 }
 
-/// An argument that is one of a vocabulary's words; help and completions list them.
+/// Returns a parser for the values of an enum, which clap also lists in help and completions.
 pub(crate) fn enum_parser<T>(all: &'static [T], as_str: fn(T) -> &'static str) -> impl TypedValueParser<Value = T>
 where
     T: Copy + FromStr + Send + Sync + 'static,
@@ -179,7 +179,7 @@ where
     PossibleValuesParser::new(values).try_map(|text| text.parse::<T>())
 }
 
-/// Sets a field if there is a value for it.
+/// Inserts the field `name` if `value` is `Some`.
 pub(crate) fn insert(fields: &mut Map<String, Value>, name: &str, value: Option<Value>) {
     if let Some(value) = value {
         fields.insert(name.to_owned(), value);
@@ -200,7 +200,7 @@ fn translations(pairs: &[(String, Value)]) -> anyhow::Result<Value> {
     Ok(Value::Object(by_language))
 }
 
-/// An argument that is a JSON object.
+/// Parses an argument as a JSON object.
 pub(crate) fn json_object(text: &str) -> Result<Value, String> {
     match serde_json::from_str(text) {
         Ok(Value::Object(object)) => Ok(Value::Object(object)),
@@ -209,7 +209,7 @@ pub(crate) fn json_object(text: &str) -> Result<Value, String> {
     }
 }
 
-/// A URL, or a JSON object with further fields.
+/// Parses a JSON object, or wraps a bare URL as `{"url": ...}`.
 pub(crate) fn url_or_object(text: &str) -> Result<Value, String> {
     if text.starts_with('{') { json_object(text) } else { Ok(json!({"url": text})) }
 }

@@ -1,4 +1,4 @@
-//! `vatra fsck`: checks the store of a stopped node and says what is damaged.
+//! `vatra fsck`: checks the store of a stopped node for corruption and optionally rebuilds it.
 
 use std::path::PathBuf;
 
@@ -14,19 +14,20 @@ use super::print::{self, Printer};
 
 #[derive(Debug, Args)]
 pub(crate) struct FsckArgs {
-    /// Directory of the node; the node must not run.
+    /// Node directory. The node must be stopped.
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
-    /// Make the store anew from its entries if more than entries is damaged. It is kept as it was beside the new one, and
-    /// there must be room for both.
+    /// Rebuild the store from its entries if data other than entries is corrupt. The old store is kept, so the disk
+    /// needs space for both.
     #[arg(long)]
     repair: bool,
 }
 
-/// Checks a store: checksums, hashes, signatures, indexes, the digest. Makes it anew if that is asked for and needed.
+/// Verifies checksums, hashes, signatures, indexes and the digest. With `--repair`, rebuilds the store if necessary.
 pub(crate) fn run(args: &FsckArgs, out: &mut Printer) -> anyhow::Result<Exit> {
     let config = NodeConfig::load(&args.dir)?;
     let checked = with_progress("rows", |progress| maintenance::fsck(&config, progress))?;
+    // Corrupt entries alone need no rebuild: a running node restores them from its peers.
     if !args.repair || checked.is_clean() || checked.is_repairable() {
         return print_report(&checked, None, out);
     }
@@ -83,7 +84,7 @@ fn print_report(result: &FsckOutcome, repaired: Option<&RepairOutcome>, out: &mu
     Ok(if is_clean { Exit::Success } else { Exit::Failure })
 }
 
-/// Runs something with a bar that shows how much of what is done.
+/// Runs `work` with a progress bar that counts `unit`.
 fn with_progress<T>(unit: &str, work: impl FnOnce(&mut dyn FnMut(u64, u64)) -> anyhow::Result<T>) -> anyhow::Result<T> {
     let bar = progress_bar(unit);
     let result = work(&mut |done, total| {

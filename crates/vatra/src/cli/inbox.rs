@@ -1,4 +1,4 @@
-//! `vatra inbox`: what tools have submitted over TAXII.
+//! `vatra inbox`: review of submissions received over TAXII.
 
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
@@ -14,25 +14,25 @@ use super::status::{flat, list, text};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum InboxCommand {
-    /// List submissions: those that wait, and those of the last week.
+    /// List pending submissions and those of the last week.
     List,
-    /// Show what a release would publish.
+    /// Show the alerts that releasing a submission would publish.
     Show(SubmissionId),
-    /// Publish a submission's drafts as alerts of this member.
+    /// Publish a submission's drafts as this member's alerts.
     Release {
         #[command(flatten)]
         which: SubmissionId,
         #[command(flatten)]
         to: To,
-        /// Label of what has none.
+        /// TLP label for drafts that have none.
         #[arg(long, value_parser = enum_parser(Tlp::ALL, Tlp::as_str))]
         unlabelled_tlp: Option<Tlp>,
     },
-    /// Drop a submission.
+    /// Reject a submission.
     Reject {
         #[command(flatten)]
         which: SubmissionId,
-        /// What the tool is told.
+        /// Reason, which is returned to the submitting tool.
         #[arg(long)]
         reason: String,
     },
@@ -40,7 +40,7 @@ pub(crate) enum InboxCommand {
 
 #[derive(Debug, Args)]
 pub(crate) struct SubmissionId {
-    /// The submission's id, or its beginning.
+    /// Submission ID, or a unique prefix of it.
     id: String,
 }
 

@@ -1,4 +1,4 @@
-//! What commands read: JSON from a file or standard input, ids, times and FIELD=VALUE pairs.
+//! Parsing of command input: JSON from files or standard input, times, and FIELD=VALUE arguments.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -13,12 +13,12 @@ use vatra_model::WallMs;
 
 use super::exit::usage;
 
-/// Largest JSON file that a command takes for one record.
+/// Maximum size in bytes of a JSON file that describes one record.
 const RECORD_BYTES_MAX: u64 = 1024 * 1024;
-/// Furthest time that may be given as a duration from now.
+/// Maximum duration from now that a time argument accepts, in days.
 const DURATION_DAYS_MAX: u64 = 3660;
 
-/// Reads one JSON object from a file, or from standard input when the name is `-`.
+/// Reads a JSON object from a file, or from standard input if `path` is `-`.
 pub(crate) fn read_object(path: &Path) -> anyhow::Result<Map<String, Value>> {
     let bytes = read_bounded(path, RECORD_BYTES_MAX)?;
     match serde_json::from_slice(&bytes).with_context(|| format!("{}: invalid JSON", path.display()))? {
@@ -27,9 +27,10 @@ pub(crate) fn read_object(path: &Path) -> anyhow::Result<Map<String, Value>> {
     }
 }
 
-/// Reads a file, or standard input when the name is `-`, of at most `bytes_max` bytes.
+/// Reads a file, or standard input if `path` is `-`. Fails if the input exceeds `bytes_max` bytes.
 pub(crate) fn read_bounded(path: &Path, bytes_max: u64) -> anyhow::Result<Vec<u8>> {
     let mut bytes = Vec::new();
+    // Read one extra byte to distinguish input at the limit from input that exceeds it.
     let read = if path.as_os_str() == "-" {
         io::stdin().lock().take(bytes_max + 1).read_to_end(&mut bytes)
     } else {
@@ -41,7 +42,7 @@ pub(crate) fn read_bounded(path: &Path, bytes_max: u64) -> anyhow::Result<Vec<u8
     Ok(bytes)
 }
 
-/// A time as an argument: RFC 3339, or a duration from now such as `48h`.
+/// Parses an RFC 3339 time, or a duration from now such as `48h`.
 pub(crate) fn time(text: &str) -> Result<WallMs, String> {
     if let Some(at) = WallMs::parse(text) {
         return Ok(at);
@@ -56,7 +57,7 @@ pub(crate) fn time(text: &str) -> Result<WallMs, String> {
     Ok(WallMs(now().0.saturating_add(ahead_ms)))
 }
 
-/// A time that has passed as an argument, in UTC: RFC 3339, the same to the minute, or how long ago, such as `8h`.
+/// Parses a past time: RFC 3339, a UTC time to the minute, or a duration ago such as `8h`.
 pub(crate) fn past(text: &str) -> Result<WallMs, String> {
     if let Ok(ago) = humantime::parse_duration(text) {
         let ago_ms = u64::try_from(ago.as_millis()).unwrap_or(u64::MAX);
@@ -66,13 +67,13 @@ pub(crate) fn past(text: &str) -> Result<WallMs, String> {
     at.ok_or_else(|| "expected a duration ago, such as 8h, or a UTC time, such as 2026-12-17T22:00".to_owned())
 }
 
-/// The wall clock of this machine.
+/// Returns the current wall-clock time.
 pub(crate) fn now() -> WallMs {
     let elapsed = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     WallMs(u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX))
 }
 
-/// A text, or JSON when it starts as an object or an array.
+/// Parses an argument as JSON if it starts with `{` or `[`, and as a string otherwise.
 pub(crate) fn value(text: &str) -> Result<Value, String> {
     if !text.starts_with(['{', '[']) {
         return Ok(Value::String(text.to_owned()));
@@ -80,7 +81,7 @@ pub(crate) fn value(text: &str) -> Result<Value, String> {
     serde_json::from_str(text).map_err(|error| format!("invalid JSON: {error}"))
 }
 
-/// A `FIELD=KEY` argument: the element of a list field that is to go.
+/// Parses a `FIELD=KEY` argument, which identifies a list element to remove.
 pub(crate) fn field_key(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
         Some((field, key)) if !field.is_empty() && !key.is_empty() => Ok((field.to_owned(), key.to_owned())),
@@ -88,7 +89,7 @@ pub(crate) fn field_key(text: &str) -> Result<(String, String), String> {
     }
 }
 
-/// A `FIELD=VALUE` argument.
+/// Parses a `FIELD=VALUE` argument.
 pub(crate) fn pair(text: &str) -> Result<(String, Value), String> {
     let (field, rest) = text.split_once('=').ok_or("expected FIELD=VALUE")?;
     if field.is_empty() {
@@ -97,7 +98,7 @@ pub(crate) fn pair(text: &str) -> Result<(String, Value), String> {
     Ok((field.to_owned(), value(rest)?))
 }
 
-/// A `NAME=VALUE` filter; which names there are is the node's to say.
+/// Parses a `NAME=VALUE` filter. Paging parameters are rejected here; the node validates other names.
 pub(crate) fn filter(text: &str) -> Result<(String, String), String> {
     let (name, value) = text.split_once('=').ok_or("expected NAME=VALUE")?;
     if name.is_empty() || matches!(name, "cursor" | "from" | "limit" | "since") {
@@ -106,7 +107,7 @@ pub(crate) fn filter(text: &str) -> Result<(String, String), String> {
     Ok((name.to_owned(), value.to_owned()))
 }
 
-/// What a list field gains and loses.
+/// Additions to and removals from one list field.
 #[derive(Default, Serialize)]
 struct Delta<'a> {
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -115,8 +116,12 @@ struct Delta<'a> {
     remove: Vec<&'a String>,
 }
 
-/// Builds the JSON of a change to a record: fields set by options, sets added to and removed from,
-/// fields cleared.
+/// Builds a JSON patch for a record from the fields to set, the fields to clear, and the list elements to add and
+/// remove.
+///
+/// # Errors
+///
+/// Returns a usage error if the patch is empty or changes a field in two conflicting ways.
 pub(crate) fn patch(
     mut fields: Map<String, Value>,
     clear: &[String],

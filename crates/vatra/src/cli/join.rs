@@ -1,5 +1,6 @@
-//! `vatra join`: a member asks to be taken in, and begins with what the federation answers. Two files travel: the request
-//! and the charter.
+//! `vatra join`: the two steps of joining a federation.
+//!
+//! The applicant sends a join request file to the federation and receives a charter file in return.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -22,14 +23,14 @@ use super::reload;
 use super::target::Target;
 use crate::founding::{MemberKeys, PublicMember, current_charter, install_charter};
 
-/// UDP port of a node whose address names none.
+/// Default UDP port for links.
 const MESH_PORT: u16 = 4100;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum JoinCommand {
-    /// Make a member's keys and its first node, and the request that goes to the federation.
+    /// Create a member's keys, its first node and a join request.
     Request(Box<RequestArgs>),
-    /// Take in the charter that the federation answers with.
+    /// Install the charter received from the federation.
     Accept(AcceptArgs),
 }
 
@@ -41,44 +42,44 @@ charters, so keep that directory offline; the node does not need it. The request
 
 To run several nodes on one host, give each a different port in --api and --address.")]
 pub(crate) struct RequestArgs {
-    /// Code of the member: 2 to 8 of A-Z and 0-9, a letter first.
+    /// Member code: 2 to 8 characters from A-Z and 0-9, starting with a letter.
     #[arg(long, value_name = "CODE")]
     code: MemberCode,
-    /// Name of the member, as Lithuania, NKSC; not needed where --member has the keys already.
+    /// Member name, such as "Lithuania, NKSC". Optional if the keys in --member already exist.
     #[arg(long, value_name = "TEXT")]
     name: Option<String>,
-    /// Where the others find the node first, as node.example.org:4100 or 192.0.2.7:4100; repeat it for several. Nodes
-    /// that move tell so themselves.
+    /// Initial address of the node, such as node.example.org:4100 or 192.0.2.7:4100. Can be repeated. Nodes announce
+    /// later address changes automatically.
     #[arg(long = "address", value_name = "HOST:PORT", required = true)]
     addresses: Vec<DialAddress>,
-    /// Directory of the member's keys; in lower case CODE-keys unless it is given.
+    /// Key directory of the member (default: CODE-keys, in lower case).
     #[arg(long, value_name = "DIR")]
     member: Option<PathBuf>,
-    /// Name of the node; that of its directory unless it is given.
+    /// Node name (default: the name of the node directory).
     #[arg(long, value_name = "NAME")]
     node: Option<String>,
-    /// Name of its site.
+    /// Name of the node's site.
     #[arg(long, value_name = "NAME", default_value = "main")]
     site: String,
-    /// UDP address to listen on for links; all of the machine's, at the port of the first --address, unless it is given.
+    /// UDP address (IP:PORT) to listen on for links (default: all interfaces, with the port of the first --address).
     #[arg(long, value_name = "ADDR")]
     mesh: Option<SocketAddr>,
-    /// TCP address to serve the API on.
-    // The global --api is a text, and one option has one type.
+    /// TCP address (IP:PORT) to serve the API on.
+    // Stored as a string because clap requires the same type as the global `--api` option.
     #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:4101", value_parser = parse_socket_address)]
     api: String,
-    /// Request to write; in lower case CODE.join unless it is given.
+    /// Request file to write (default: CODE.join, in lower case).
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct AcceptArgs {
-    /// Charter of the federation.
+    /// Charter file received from the federation.
     charter: PathBuf,
 }
 
-/// Runs a join command.
+/// Runs a `vatra join` subcommand.
 pub(crate) fn run(command: JoinCommand, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     match command {
         JoinCommand::Request(args) => request(&args, target, out),
@@ -90,7 +91,7 @@ fn request(args: &RequestArgs, target: &Target, out: &mut Printer) -> anyhow::Re
     let lower = args.code.as_str().to_lowercase();
     let keys_dir = args.member.clone().unwrap_or_else(|| PathBuf::from(format!("{lower}-keys")));
     let file = args.out.clone().unwrap_or_else(|| PathBuf::from(format!("{lower}.join")));
-    // All that may be refused is, before anything is written.
+    // Validate the node plan and the output path before writing any file.
     let node = target.dir.as_ref().map(|dir| Ok::<_, anyhow::Error>((dir, plan_node(args, dir)?))).transpose()?;
     anyhow::ensure!(!file.exists(), "{} already exists; nothing was written", file.display());
     let keys = match &args.name {
@@ -135,7 +136,7 @@ fn request(args: &RequestArgs, target: &Target, out: &mut Printer) -> anyhow::Re
     Ok(Exit::Success)
 }
 
-/// The member's first node, checked.
+/// Builds and validates the plan for the member's first node.
 fn plan_node(args: &RequestArgs, dir: &Path) -> anyhow::Result<NodePlan> {
     let name = dir.file_name().and_then(|name| name.to_str()).map(str::to_owned);
     let node = args

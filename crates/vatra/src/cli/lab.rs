@@ -1,4 +1,4 @@
-//! `vatra lab`: a whole federation on one machine, or on a few addresses.
+//! `vatra lab`: generates a test federation for one host or a few hosts.
 
 use std::path::PathBuf;
 
@@ -13,33 +13,33 @@ use crate::founding::{LabPlan, Topology};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum LabCommand {
-    /// Make members, a charter and nodes that know each other. Lab keys are for labs only.
+    /// Create members, a charter and peered nodes. The generated keys are for testing only.
     New(NewArgs),
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct NewArgs {
-    /// Member codes in the order of their nodes, as UA,LT,PL.
+    /// Member codes in node order, such as UA,LT,PL.
     #[arg(long, value_name = "CODE,..", value_delimiter = ',', required = true)]
     members: Vec<MemberCode>,
-    /// Nodes of each member.
+    /// Number of nodes per member.
     #[arg(long, value_name = "K", default_value_t = 1)]
     nodes_per_site: usize,
-    /// Directory to make; each node gets a directory in it, as DIR/ua-1.
+    /// Directory to create, with one subdirectory per node, such as DIR/ua-1.
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
-    /// Node i from 0 listens on UDP port N+2i for links and serves its API on TCP port N+2i+1.
+    /// First port. Node i (from 0) uses UDP port N+2i for links and TCP port N+2i+1 for its API.
     #[arg(long, value_name = "N", default_value_t = 4100)]
     base_port: u16,
-    /// Address of each node; {} stands for its number from 1, as in 10.0.0.{}.
+    /// Address of each node, where {} is replaced by the node's number (from 1), such as 10.0.0.{}.
     #[arg(long, value_name = "TEMPLATE", default_value = "127.0.0.1")]
     host: String,
-    /// Who dials whom.
+    /// Topology of the links between nodes.
     #[arg(long, value_enum, default_value_t)]
     topology: Topology,
 }
 
-/// Runs a lab command.
+/// Runs a `vatra lab` subcommand.
 pub(crate) fn run(command: LabCommand, out: &mut Printer) -> anyhow::Result<Exit> {
     let LabCommand::New(args) = command;
     let plan = LabPlan {

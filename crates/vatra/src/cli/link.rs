@@ -1,4 +1,4 @@
-//! `vatra link`: drills that cut links on purpose, and heal them.
+//! `vatra link`: partition drills that cut and heal links.
 
 use std::time::Duration;
 
@@ -14,26 +14,26 @@ use super::target::Target;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum LinkCommand {
-    /// Cut the links to some members, or to all, until the time is over or the links are healed.
+    /// Cut the links to some or all members until the duration expires or the links are healed.
     Cut(CutArgs),
-    /// End every cut at once.
+    /// Heal all cut links immediately.
     Heal,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct CutArgs {
-    /// Member codes, separated by commas, or `all`.
+    /// Member codes (comma-separated), or `all`.
     #[arg(value_name = "MEMBER[,MEMBER]|all")]
     members: String,
-    /// How long, as 30s or 5m.
+    /// Duration of the cut, such as 30s or 5m.
     #[arg(long = "for", value_name = "DURATION", value_parser = humantime::parse_duration)]
     duration: Duration,
-    /// Why; everybody sees it in the node's status.
+    /// Reason for the drill, shown in the node's status.
     #[arg(long, value_name = "TEXT")]
     reason: String,
 }
 
-/// Runs a drill command.
+/// Runs a `vatra link` subcommand.
 pub(crate) fn run(command: LinkCommand, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let (path, body, summary) = match &command {
         LinkCommand::Cut(args) => {

@@ -1,4 +1,4 @@
-//! `vatra member`: a member's own keys.
+//! `vatra member`: creates, rotates and protects a member's keys.
 
 use std::path::PathBuf;
 
@@ -16,18 +16,19 @@ use crate::founding::{MemberKeys, passphrase};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum MemberCommand {
-    /// Make a member's root and sealing keys, and the public file to hand over.
+    /// Generate a member's root and sealing keys and its public member file.
     New(NewArgs),
-    /// Replace the member's sealing key at once, by its own root key.
+    /// Rotate the member's sealing key immediately (requires only its root key).
     Rekey(RekeyArgs),
-    /// Put the root key under a passphrase, or change it.
+    /// Set, change or remove the passphrase of the root key.
     ///
-    /// Scripts name files in VATRA_PASSPHRASE_FILE and VATRA_NEW_PASSPHRASE_FILE.
+    /// In scripts, set VATRA_PASSPHRASE_FILE and VATRA_NEW_PASSPHRASE_FILE to files that contain the current and new
+    /// passphrases.
     Passphrase {
-        /// Directory of the member's keys.
+        /// Key directory of the member.
         #[arg(long, value_name = "DIR")]
         member: PathBuf,
-        /// Take the passphrase off.
+        /// Remove the passphrase and store the key unencrypted.
         #[arg(long)]
         remove: bool,
     },
@@ -35,22 +36,22 @@ pub(crate) enum MemberCommand {
 
 #[derive(Debug, Args)]
 pub(crate) struct NewArgs {
-    /// Code of the member: 2 to 8 of A-Z and 0-9, a letter first.
+    /// Member code: 2 to 8 characters from A-Z and 0-9, starting with a letter.
     #[arg(long, value_name = "CODE")]
     code: MemberCode,
-    /// Name of the member.
+    /// Member name.
     #[arg(long, value_name = "TEXT")]
     name: String,
-    /// Where a node of the member listens, as node.example.org:4100 or 192.0.2.7:4100; repeat it for several. The others
-    /// look for it there first; nodes that move later tell so themselves.
+    /// Initial address of one of the member's nodes, such as node.example.org:4100 or 192.0.2.7:4100. Can be repeated.
+    /// Nodes announce later address changes automatically.
     #[arg(long = "address", value_name = "HOST:PORT")]
     addresses: Vec<DialAddress>,
-    /// Directory for root.key, sealing.key and member.toml; existing files are never overwritten.
+    /// Output directory for root.key, sealing.key and member.toml. Existing files are never overwritten.
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
 }
 
-/// Runs a member command.
+/// Runs a `vatra member` subcommand.
 pub(crate) fn run(command: &MemberCommand, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     match command {
         MemberCommand::New(args) => new(args, out),

@@ -1,6 +1,6 @@
-//! `vatra node`: a node's directory, made, shown and checked.
+//! `vatra node`: creates, inspects, checks and runs a node.
 //!
-//! `node run` starts what `vatra_node` builds from the configuration.
+//! `node run` loads the configuration and hands control to the `vatra_node` crate.
 
 use std::io::ErrorKind;
 use std::net::{SocketAddr, UdpSocket};
@@ -27,92 +27,93 @@ use crate::founding::MemberKeys;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum NodeCommand {
-    /// Run a node in the foreground until SIGTERM or SIGINT.
+    /// Run a node in the foreground until it receives SIGTERM or SIGINT.
     Run(RunArgs),
-    /// Make a node's key, certificate, configuration and first token.
+    /// Create a node directory with a key, certificate, configuration and admin token.
     Init(InitArgs),
-    /// Print a node's certificate, to hand over to the operators of other nodes.
+    /// Print a node's certificate, for the operators of its peers.
     Show(DirArgs),
-    /// Check a node's configuration, keys, certificate and charter without starting it.
+    /// Validate a node's configuration, keys, certificate and charter without starting it.
     Check(DirArgs),
-    /// Copy the store of a node, running or stopped, into a new directory.
+    /// Back up the store of a running or stopped node to a new directory.
     Backup(BackupArgs),
-    /// Put a backup's store in place of a stopped node's; the store that was there is kept.
+    /// Restore a stopped node's store from a backup (the old store is kept).
     Restore(RestoreArgs),
-    /// Make a second node, with a key of its own, from a stopped node's store.
+    /// Create a new node with its own key from a copy of a stopped node's store.
     Clone(CloneArgs),
-    /// Give a stopped node a new key and revoke the old one, by the member's own root key.
+    /// Replace a stopped node's key and revoke the old key (requires the member's root key).
     RotateKey(RotateArgs),
-    /// Revoke the key of a node of this member at once, by the member's own root key.
+    /// Revoke the key of one of this member's nodes immediately (requires the member's root key).
     Revoke(RevokeArgs),
-    /// Keep the sealing keys with which a node opens AMBER and RED alerts.
+    /// Manage the sealing keys that a node uses to decrypt TLP:AMBER and TLP:RED alerts.
     #[command(subcommand)]
     Key(KeyCommand),
-    /// Have a running node take over what was changed in its files, without a restart.
+    /// Reload a running node's configuration without a restart.
     Reload,
-    /// The same as `vatra peer`, for scripts that were written before.
+    /// Alias of `vatra peer`, kept for existing scripts.
     #[command(subcommand, hide = true)]
     Peer(PeerCommand),
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct RunArgs {
-    /// Directory of the node.
+    /// Node directory.
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
-    /// How log lines on standard error look; VATRA_LOG chooses what is logged, as info.
+    /// Format of the log on standard error. Set the log level with VATRA_LOG, such as info.
     #[arg(long, value_enum, default_value_t)]
     log_format: LogFormat,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct InitArgs {
-    /// Directory of the member, with its root.key.
+    /// Key directory of the member (contains root.key).
     #[arg(long, value_name = "DIR")]
     member: PathBuf,
-    /// Name of the site, as kyiv.
+    /// Site name, such as kyiv.
     #[arg(long, value_name = "NAME")]
     site: String,
-    /// Name of the node, as kyiv-1.
+    /// Node name, such as kyiv-1.
     #[arg(long, value_name = "NAME")]
     node: String,
-    /// Directory to make for the node; existing files are never overwritten.
+    /// Node directory to create. Existing files are never overwritten.
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
-    /// UDP address that the node listens on for links, as 192.0.2.7:4100.
+    /// UDP address to listen on for links, such as 192.0.2.7:4100.
     #[arg(long, value_name = "ADDR")]
     mesh: SocketAddr,
-    /// TCP address that the node serves its API on for programs of this machine, as 127.0.0.1:4101.
-    // The global --api is a text, and one option has one type.
+    /// TCP address to serve the API on for local clients, such as 127.0.0.1:4101.
+    // Stored as a string because clap requires the same type as the global `--api` option.
     #[arg(long, value_name = "ADDR", value_parser = parse_socket_address)]
     api: String,
-    /// Charter to put beside the configuration; it can be put there later as charter.vatra.
+    /// Charter file to install. You can also copy it to the node directory later, as charter.vatra.
     #[arg(long, value_name = "FILE")]
     charter: Option<PathBuf>,
-    /// Give it no sealing key: it passes sealed alerts on and cannot read them. For nodes at the border.
+    /// Do not install sealing keys, so that the node relays sealed alerts but cannot read them. Intended for border
+    /// nodes.
     #[arg(long)]
     relay_only: bool,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct DirArgs {
-    /// Directory of the node.
+    /// Node directory.
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
 }
 
-/// An address as an argument, checked but kept as text.
+/// Validates a socket address argument and returns it as a string.
 pub(super) fn parse_socket_address(text: &str) -> Result<String, String> {
     text.parse::<SocketAddr>().map(|address| address.to_string()).map_err(|error| error.to_string())
 }
 
-/// How log lines look.
+/// Log output format.
 #[derive(Clone, Copy, Debug, Default, ValueEnum)]
 enum LogFormat {
-    /// For people.
+    /// Human-readable text.
     #[default]
     Text,
-    /// One JSON object a line, for machines.
+    /// One JSON object per line.
     Json,
 }
 
@@ -125,7 +126,7 @@ impl From<LogFormat> for vatra_node::LogFormat {
     }
 }
 
-/// Runs a node command. A running node ends with its own exit code.
+/// Runs a `vatra node` subcommand. `node run` returns the daemon's own exit code.
 pub(crate) fn run(command: NodeCommand, target: &Target, out: &mut Printer) -> anyhow::Result<ExitCode> {
     let exit = match command {
         NodeCommand::Run(args) => {
@@ -259,8 +260,9 @@ fn check(args: &DirArgs, out: &mut Printer) -> anyhow::Result<Exit> {
     Ok(Exit::Success)
 }
 
-/// Refuses an address that this machine lacks, where the node could not start. It is tried with another port, as the node
-/// may run already.
+/// Fails if the IP address of `listen` is not assigned to this host, which would prevent the node from starting.
+///
+/// Binds an ephemeral port, because the node may already be running on the configured port.
 fn check_address(key: &str, mut listen: SocketAddr, alternative: &str) -> anyhow::Result<()> {
     listen.set_port(0);
     match UdpSocket::bind(listen) {

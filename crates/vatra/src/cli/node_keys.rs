@@ -1,4 +1,5 @@
-//! `vatra node rotate-key` and `vatra node revoke`: what a member decides alone about the keys of its own nodes.
+//! `vatra node rotate-key` and `vatra node revoke`: node key changes that a member signs on its own, without a new
+//! charter epoch.
 
 use std::path::{Path, PathBuf};
 
@@ -25,13 +26,14 @@ use crate::founding::{MemberKeys, current_charter, fingerprint_of, install_chart
      signed with it remain valid. Other nodes learn of both changes when this node starts."
 )]
 pub(crate) struct RotateArgs {
-    /// Directory of the node; the node must not run.
+    /// Node directory. The node must be stopped.
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
-    /// Directory of the member's keys: its root key certifies the new key and revokes the old one.
+    /// Key directory of the member, whose root key certifies the new key and revokes the old one.
     #[arg(long, value_name = "DIR")]
     member: PathBuf,
-    /// Go on although others may hold entries of the node that its store lacks: those lose their effect everywhere.
+    /// Proceed even if peers may have entries of this node that are missing from its store. Those entries are retracted
+    /// on all nodes.
     #[arg(long)]
     force: bool,
 }
@@ -46,17 +48,17 @@ pub(crate) struct RotateArgs {
 pub(crate) struct RevokeArgs {
     #[command(flatten)]
     node: RevokedNode,
-    /// Directory of the member's keys.
+    /// Key directory of the member.
     #[arg(long, value_name = "DIR")]
     member: PathBuf,
-    /// Go on although the asked node lacks entries of this member, or knows nothing of the key: what it lacks loses its
-    /// effect everywhere, for good.
+    /// Proceed even if the queried node is missing entries of this member or does not know the key. The missing entries
+    /// are permanently retracted on all nodes.
     #[arg(long)]
     force: bool,
 }
 
 pub(super) fn rotate(args: &RotateArgs, out: &mut Printer) -> anyhow::Result<Exit> {
-    // Its certificate may be by a root key that the federation has replaced since.
+    // Skip the admission check: the certificate may be signed by a root key that the federation has since replaced.
     let config = NodeConfig::load_unadmitted(&args.dir)?;
     let keys = load_member_keys(&args.member, config.member)?;
     let old = config.certificate.certificate();
@@ -64,7 +66,8 @@ pub(super) fn rotate(args: &RotateArgs, out: &mut Printer) -> anyhow::Result<Exi
     check_root(&config.charter, &keys)?;
     let is_revoked = config.charter.is_revoked(config.member, &old.key);
     let last_valid = maintenance::retire_key(&config, args.force || is_revoked)?;
-    // Before it has the new key: should this end half way, the old one is of no use, and the command can be given again.
+    // Revoke the old key before installing the new one. If the command is interrupted in between, the old key is
+    // already unusable and the command can be run again.
     if !is_revoked {
         let revocation = Revocation { key: old.key, name, only_of: None, last_valid };
         write_charter(&args.dir, &charter_with_revocation(&args.dir, &keys, revocation)?)?;
@@ -124,7 +127,8 @@ pub(super) fn revoke(args: &RevokeArgs, target: &Target, out: &mut Printer) -> a
     Ok(exit)
 }
 
-/// Refuses where the asked node may lack what the revoked one wrote.
+/// Fails if the queried node may be missing entries of the node being revoked, because the revocation would retract
+/// them.
 fn check_caught_up(plan: &RevocationPlan, member: MemberCode, target: &Target) -> anyhow::Result<()> {
     anyhow::ensure!(
         plan.member.is_some(),
@@ -141,7 +145,7 @@ fn check_caught_up(plan: &RevocationPlan, member: MemberCode, target: &Target) -
     Ok(())
 }
 
-/// The charter of a node with a member's revocation of its own key.
+/// Returns the node's charter with `revocation` added, signed by the member's root key.
 fn charter_with_revocation(dir: &Path, keys: &MemberKeys, revocation: Revocation) -> anyhow::Result<Charter> {
     let mut charter = current_charter(dir)?;
     check_root(&charter, keys)?;
@@ -153,7 +157,7 @@ fn charter_with_revocation(dir: &Path, keys: &MemberKeys, revocation: Revocation
     Ok(charter)
 }
 
-/// Refuses a root key that the federation has replaced, or never had.
+/// Fails if the member's root key is not the one in the current charter.
 fn check_root(charter: &Charter, keys: &MemberKeys) -> anyhow::Result<()> {
     let code = keys.public.code;
     let listed = charter.current().member(code);

@@ -1,4 +1,4 @@
-//! `vatra peer`: the nodes that a node links with, as its `node.toml` lists them.
+//! `vatra peer`: manages the peers listed in a node's `node.toml`.
 
 use std::path::PathBuf;
 
@@ -17,26 +17,26 @@ use super::target::Target;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum PeerCommand {
-    /// Add a node that another operator has handed the certificate of, or take a newer certificate of one.
+    /// Add a peer from its certificate, or update an existing peer's certificate.
     Add(AddArgs),
-    /// List the peers, where they are, and whether they are linked.
+    /// List peers with their addresses and link state.
     List,
-    /// Give a peer another address, or have it dialled or waited for.
+    /// Change a peer's address or whether this node dials it.
     Set(SetArgs),
-    /// Take a peer off the list.
+    /// Remove a peer.
     Remove(PeerName),
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct AddArgs {
-    /// Certificate of the other node, as `vatra node show` prints it.
+    /// Certificate file of the peer, as printed by `vatra node show`.
     #[arg(long, value_name = "FILE")]
     certificate: PathBuf,
-    /// UDP address that the other node listens on, as 192.0.2.7:4100 or node.example.org:4100. A name is looked up
-    /// again at each dial.
+    /// UDP address of the peer, such as 192.0.2.7:4100 or node.example.org:4100. A host name is resolved on every
+    /// connection attempt.
     #[arg(long, value_name = "HOST:PORT")]
     address: DialAddress,
-    /// Wait for the other node to dial.
+    /// Do not dial the peer; only accept connections from it.
     #[arg(long)]
     no_dial: bool,
 }
@@ -45,24 +45,24 @@ pub(crate) struct AddArgs {
 pub(crate) struct SetArgs {
     #[command(flatten)]
     peer: PeerName,
-    /// UDP address that it listens on now.
+    /// New UDP address of the peer.
     #[arg(long, value_name = "HOST:PORT")]
     address: Option<DialAddress>,
-    /// Whether this node dials it; otherwise it is waited for.
+    /// Whether this node dials the peer. If false, it only accepts connections from the peer.
     #[arg(long, value_name = "true|false")]
     dial: Option<bool>,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct PeerName {
-    /// Name of the peer, as lt-1; with its member, as LT/lt-1, or the first 8 digits of its key where others have the
-    /// same name.
+    /// Peer name, such as lt-1. If the name is ambiguous, add the member (LT/lt-1) or use the first 8 digits of the
+    /// key.
     #[arg(value_name = "PEER")]
     name: String,
 }
 
 impl PeerName {
-    /// The peer that is meant.
+    /// Returns the peer that this name identifies. Fails if no peer or more than one peer matches.
     fn find(&self, peers: Vec<PeerConfig>) -> anyhow::Result<PeerConfig> {
         let is_match = |peer: &NodeCertificate| {
             let PeerName { name } = self;
@@ -80,7 +80,7 @@ impl PeerName {
     }
 }
 
-/// Runs a peer command.
+/// Runs a `vatra peer` subcommand.
 pub(crate) fn run(command: PeerCommand, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let dir = target.directory()?;
     let (peer, summary) = match command {

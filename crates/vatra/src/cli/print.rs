@@ -1,7 +1,7 @@
-//! What people see: tables of at most 100 columns, colour only on a terminal, JSON on request.
+//! Terminal output: tables of at most 100 columns, colour when writing to a terminal, and JSON with `--json`.
 //!
-//! Texts come from other countries' nodes: control characters and direction overrides are made
-//! visible before they reach a terminal, where they could rewrite what was printed.
+//! Much of the printed text comes from other members' nodes and is untrusted. Control characters and bidirectional
+//! overrides are escaped, because they could otherwise alter the terminal's contents.
 
 use std::io::{self, IsTerminal, Write};
 
@@ -9,10 +9,10 @@ use anstyle::{AnsiColor, Style};
 use comfy_table::{ColumnConstraint, ContentArrangement, Table, presets};
 use serde::Serialize;
 
-/// Widest table, in columns.
+/// Maximum table width in columns.
 const COLUMNS_MAX: u16 = 100;
 
-/// Most characters of a table's first column.
+/// Maximum width of a table's first column in characters.
 const FIRST_CHARS_MAX: usize = 40;
 
 const RED: Style = AnsiColor::Red.on_default().bold();
@@ -20,36 +20,36 @@ const YELLOW: Style = AnsiColor::Yellow.on_default();
 const GREEN: Style = AnsiColor::Green.on_default();
 const BOLD: Style = Style::new().bold();
 
-/// Standard output, as the options want it.
+/// Writer for standard output, in text or JSON mode.
 #[derive(Debug)]
 pub(crate) struct Printer {
     json: bool,
 }
 
 impl Printer {
-    /// A printer of tables or of JSON.
+    /// Creates a printer, in JSON mode if `json` is set.
     pub(crate) fn new(json: bool) -> Printer {
         Printer { json }
     }
 
-    /// Whether JSON was asked for.
+    /// Returns whether `--json` was given.
     pub(crate) fn is_json(&self) -> bool {
         self.json
     }
 
-    /// Prints one line of text, colour removed where no terminal reads.
+    /// Prints one line of text. Colour is stripped unless standard output is a terminal.
     pub(crate) fn line(&mut self, text: &str) -> io::Result<()> {
         writeln!(anstream::stdout().lock(), "{text}")
     }
 
-    /// Prints a value as one JSON document.
+    /// Prints a value as a pretty-printed JSON document.
     pub(crate) fn json(&mut self, value: &impl Serialize) -> io::Result<()> {
         let mut out = io::stdout().lock();
         serde_json::to_writer_pretty(&mut out, value).map_err(io::Error::from)?;
         writeln!(out)
     }
 
-    /// Prints a value as one line of JSON.
+    /// Prints a value as one line of JSON and flushes the output.
     pub(crate) fn json_line(&mut self, value: &impl Serialize) -> io::Result<()> {
         let mut out = io::stdout().lock();
         serde_json::to_writer(&mut out, value).map_err(io::Error::from)?;
@@ -57,13 +57,13 @@ impl Printer {
         out.flush()
     }
 
-    /// Prints a table under its headings.
+    /// Prints a table with upper-case headings. Cells are sanitised.
     pub(crate) fn table(&mut self, headings: &[&str], rows: Vec<Vec<String>>) -> io::Result<()> {
         let text = table(headings, rows);
         self.line(&text)
     }
 
-    /// Prints bytes as they are.
+    /// Writes bytes unchanged and flushes the output.
     pub(crate) fn raw(&mut self, bytes: &[u8]) -> io::Result<()> {
         let mut out = io::stdout().lock();
         out.write_all(bytes)?;
@@ -80,7 +80,7 @@ fn table(headings: &[&str], rows: Vec<Vec<String>>) -> String {
         .set_width(COLUMNS_MAX)
         .set_header(headings.iter().map(|heading| heading.to_uppercase()));
     for mut row in rows {
-        // The first column is what people copy: an id or a name, never broken over lines.
+        // Never wrap the first column, which holds an ID or name that users copy.
         if let Some(first) = row.first_mut() {
             *first = truncate(first, FIRST_CHARS_MAX);
         }
@@ -97,32 +97,32 @@ fn table(headings: &[&str], rows: Vec<Vec<String>>) -> String {
     lines.join("\n")
 }
 
-/// Prints an error to standard error.
+/// Prints an error message to standard error.
 pub(crate) fn error(text: &str) {
     let _ = writeln!(anstream::stderr().lock(), "{RED}error:{RED:#} {}", sanitize(text));
 }
 
-/// Prints a warning to standard error.
+/// Prints a warning message to standard error.
 pub(crate) fn warning(text: &str) {
     let _ = writeln!(anstream::stderr().lock(), "{YELLOW}warning:{YELLOW:#} {}", sanitize(text));
 }
 
-/// Prints what to do next to standard error.
+/// Prints a suggested next step to standard error.
 pub(crate) fn hint(text: &str) {
     let _ = writeln!(anstream::stderr().lock(), "{BOLD}hint:{BOLD:#} {}", sanitize(text));
 }
 
-/// Prints progress or a remark to standard error.
+/// Prints a progress or informational message to standard error.
 pub(crate) fn note(text: &str) {
     let _ = writeln!(anstream::stderr().lock(), "{}", sanitize(text));
 }
 
-/// Whether a person watches standard error.
+/// Returns whether standard error is a terminal.
 pub(crate) fn stderr_is_terminal() -> bool {
     io::stderr().is_terminal()
 }
 
-/// A text in the colour of a severity.
+/// Colours `text` according to the alert severity `name`.
 pub(crate) fn severity(name: &str, text: &str) -> String {
     let style = match name {
         "extreme" | "severe" => RED,
@@ -132,13 +132,13 @@ pub(crate) fn severity(name: &str, text: &str) -> String {
     format!("{style}{text}{style:#}")
 }
 
-/// A text in the colour of a state: green when it is as it should be, else red.
+/// Colours `text` green if `is_good`, and red otherwise.
 pub(crate) fn health(is_good: bool, text: &str) -> String {
     let style = if is_good { GREEN } else { RED };
     format!("{style}{text}{style:#}")
 }
 
-/// A text in the colour of a finding's severity.
+/// Colours `text` according to the issue severity `name`.
 pub(crate) fn issue_severity(name: &str, text: &str) -> String {
     let style = match name {
         "critical" => RED,
@@ -148,13 +148,13 @@ pub(crate) fn issue_severity(name: &str, text: &str) -> String {
     format!("{style}{text}{style:#}")
 }
 
-/// A text in bold.
+/// Formats `text` in bold.
 pub(crate) fn bold(text: &str) -> String {
     format!("{BOLD}{text}{BOLD:#}")
 }
 
-/// A text without what could drive a terminal: controls (but line ends and tabs) and direction
-/// overrides become visible escapes.
+/// Escapes control characters (except newline and tab) and bidirectional overrides, so that `text` is safe to print on
+/// a terminal.
 pub(crate) fn sanitize(text: &str) -> String {
     let mut sanitized = String::with_capacity(text.len());
     for character in text.chars() {
@@ -168,7 +168,7 @@ pub(crate) fn sanitize(text: &str) -> String {
     sanitized
 }
 
-/// Breaks a text into lines at spaces; a longer word has a line of its own.
+/// Wraps `text` at whitespace into lines of at most `width` characters. A longer word gets a line of its own.
 pub(crate) fn wrap(text: &str, width: usize) -> Vec<String> {
     let mut lines = vec![String::new()];
     for word in text.split_whitespace() {
@@ -185,7 +185,7 @@ pub(crate) fn wrap(text: &str, width: usize) -> Vec<String> {
     lines
 }
 
-/// A text on one line of at most `chars_max` characters.
+/// Joins `text` into one line and truncates it, with an ellipsis, to at most `chars_max` characters.
 pub(crate) fn truncate(text: &str, chars_max: usize) -> String {
     let flat = text.replace(['\n', '\t', '\r'], " ");
     if flat.chars().count() <= chars_max {

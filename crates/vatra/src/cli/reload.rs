@@ -1,4 +1,4 @@
-//! `vatra node reload`, and how a running node hears of what other commands changed in its files.
+//! `vatra node reload`, and the automatic reload after other commands edit a node's files.
 
 use serde_json::Value;
 use ureq::http::Method;
@@ -10,7 +10,7 @@ use super::target::Target;
 
 const ROUTE: &str = "/api/v1/reload";
 
-/// Has a node read its configuration again, and says what came of it.
+/// Asks the node to reload its configuration and prints the result.
 pub(super) fn run(target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let response = target.connect()?.send(Method::POST, ROUTE, None, &[])?.body;
     let exit = if list(&response, "needs_restart").is_empty() { Exit::Success } else { Exit::Partial };
@@ -26,9 +26,12 @@ pub(super) fn run(target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     Ok(exit)
 }
 
-/// Has a node take over what a command has just changed in its files. One that does not run does so when it starts.
+/// Asks the node to reload after a command has edited its files.
+///
+/// An unreachable node is not an error, because it reads the files when it starts. Returns `Exit::Partial` if the node
+/// is running but the reload failed.
 pub(super) fn apply(target: &Target) -> anyhow::Result<Exit> {
-    // Without a token it still tells whether the node runs.
+    // Send the request even without a token, to find out whether the node is running.
     let (api, token_error) = match target.connect() {
         Ok(api) => (api, None),
         Err(error) => (target.connect_without_token()?, Some(error)),

@@ -1,4 +1,5 @@
-//! `vatra member rekey` and `vatra node key`: a member's sealing keys, and which nodes hold them.
+//! `vatra member rekey` and `vatra node key`: rotation of a member's sealing key, and installation of sealing keys on
+//! nodes.
 
 use std::path::PathBuf;
 
@@ -21,20 +22,21 @@ use crate::founding::install_charter;
      by anyone who has stolen it."
 )]
 pub(crate) struct RekeyArgs {
-    /// Directory of the member's keys; the new one is put there.
+    /// Key directory of the member. The new key is written there.
     #[arg(long, value_name = "DIR")]
     member: PathBuf,
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum KeyCommand {
-    /// Give a node sealing keys of its member: it shows what was sealed to them, also what it has only relayed so far.
+    /// Install the member's sealing keys on a node, so that it can decrypt sealed records, including those it has only
+    /// relayed.
     Add {
-        /// The keys, as ua-keys/sealing*.key.
+        /// Sealing key files, such as ua-keys/sealing*.key.
         #[arg(required = true, value_name = "FILE")]
         files: Vec<PathBuf>,
     },
-    /// List the sealing keys in a node's directory.
+    /// List the sealing keys installed in a node directory.
     List,
 }
 
@@ -44,10 +46,11 @@ pub(super) fn rekey(args: &RekeyArgs, target: &Target, out: &mut Printer) -> any
     let root = node_keys::load_member_keys(&args.member, member)?.root;
     let key = Key::random(KeyKind::Sealing, root.purpose())?;
     charter.rekey(member, key.public(), &root.secret(), input::now())?;
-    // The secret is durable before anybody can seal to it.
+    // Make the secret key durable before publishing the public key, or records could be sealed to a lost key.
     let file = args.member.join(sealing::file_name(&key));
     key.write(&file, KeyKind::Sealing)?;
-    // A relay stays one, and a key of the service manager's is not put on the disk.
+    // Install the key only if the directory already has sealing keys. A relay-only node must remain one, and keys
+    // supplied by the service manager must not be written to disk.
     let is_installed = !sealing::node_keys(dir)?.is_empty();
     if is_installed {
         sealing::add(dir, std::slice::from_ref(&key))?;

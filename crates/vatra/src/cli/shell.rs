@@ -1,4 +1,4 @@
-//! `vatra completions` and `vatra man`: what a package installs beside the binary.
+//! `vatra completions` and `vatra man`: generation of shell completions and manual pages for packaging.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -13,18 +13,18 @@ use super::print::Printer;
 
 #[derive(Debug, Args)]
 pub(crate) struct CompletionsArgs {
-    /// Shell to complete in.
+    /// Shell to generate completions for.
     shell: Shell,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct ManArgs {
-    /// Write one page per command into this directory instead of printing the first.
+    /// Write one page per command to this directory, instead of printing the top-level page.
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
 }
 
-/// Prints the completion script of a shell.
+/// Prints the completion script for a shell.
 pub(crate) fn completions(args: &CompletionsArgs, out: &mut Printer) -> anyhow::Result<Exit> {
     let mut script = Vec::new();
     clap_complete::generate(args.shell, &mut super::Cli::command(), "vatra", &mut script);
@@ -32,7 +32,7 @@ pub(crate) fn completions(args: &CompletionsArgs, out: &mut Printer) -> anyhow::
     Ok(Exit::Success)
 }
 
-/// Prints the manual page, or writes one per command.
+/// Prints the top-level manual page or, with `--out`, writes one page per command.
 pub(crate) fn man(args: &ManArgs, out: &mut Printer) -> anyhow::Result<Exit> {
     let mut command = super::Cli::command().disable_help_subcommand(true);
     command.build();
@@ -57,7 +57,7 @@ fn write_pages(command: &Command, dir: &Path) -> anyhow::Result<usize> {
     Ok(count)
 }
 
-/// One page; every page tells the exit codes, not only the first.
+/// Renders the manual page of one command. Every page includes the exit codes.
 fn render_page(command: &Command) -> anyhow::Result<Vec<u8>> {
     let command = command.clone().after_long_help(exit::HELP);
     let mut bytes = Vec::new();

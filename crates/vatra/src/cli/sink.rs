@@ -1,4 +1,4 @@
-//! `vatra sink`: subscriptions that the site delivers.
+//! `vatra sink`: manages sinks, which are subscriptions that the site pushes to an external system.
 
 use std::path::PathBuf;
 
@@ -14,12 +14,12 @@ use super::input::read_bounded;
 use super::print::Printer;
 use super::subscription::{self, ManageCommand, NewSubscription};
 
-/// Bytes of a file with a secret or certificates.
+/// Maximum size in bytes of a secret or certificate file.
 const FILE_BYTES_MAX: u64 = 64 * 1024;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum SinkCommand {
-    /// Add a sink. The site keeps its settings and secrets, and one of its nodes delivers.
+    /// Add a sink. The site stores its settings and secrets, and one of the site's nodes delivers the events.
     Add(Box<AddArgs>),
     #[command(flatten)]
     Manage(ManageCommand),
@@ -27,42 +27,44 @@ pub(crate) enum SinkCommand {
 
 #[derive(Debug, Args)]
 pub(crate) struct AddArgs {
-    /// What it speaks.
+    /// Delivery protocol.
     #[arg(value_parser = ["webhook", "syslog", "nats", "email"])]
     kind: String,
     #[command(flatten)]
     new: NewSubscription,
-    /// The receiver. Scheme https or http for a webhook, tls for syslog, tls or nats for NATS, smtps, starttls or smtp for e-mail.
+    /// URL of the receiver. Schemes: https or http (webhook); tls (syslog); tls or nats (NATS); smtps, starttls or smtp
+    /// (email).
     #[arg(long)]
     url: String,
-    /// The strictest label that it gets.
+    /// Most restrictive TLP label that the sink receives.
     #[arg(long, default_value = "green", value_parser = enum_parser(Tlp::ALL, Tlp::as_str))]
     tlp: Tlp,
-    /// Send sealed and large records whole, instead of only naming them.
+    /// Send the full contents of sealed and large records, instead of only a reference.
     #[arg(long)]
     whole: bool,
-    /// A webhook's whsec_ or whsk_ key, repeated while keys are rotated; user:password for NATS and e-mail.
+    /// File with a secret: a whsec_ or whsk_ key for a webhook (repeat during key rotation), or user:password for NATS
+    /// and email.
     #[arg(long, value_name = "FILE")]
     secret_file: Vec<PathBuf>,
-    /// Trust this authority for the receiver instead of the system's (PEM).
+    /// PEM file of the CA to trust for the receiver, instead of the system trust store.
     #[arg(long, value_name = "FILE")]
     receiver_ca: Option<PathBuf>,
-    /// Show this certificate to the receiver (PEM, with its key).
+    /// PEM file with a client certificate and private key to present to the receiver.
     #[arg(long, value_name = "FILE")]
     client_cert: Option<PathBuf>,
-    /// Webhook: allow loopback and private addresses.
+    /// Webhook: allow loopback and private network addresses.
     #[arg(long)]
     allow_private: bool,
-    /// Webhook: send CloudEvents in binary mode.
+    /// Webhook: send CloudEvents in binary content mode.
     #[arg(long)]
     binary: bool,
-    /// NATS: what subjects begin with instead of vatra.
+    /// NATS: subject prefix (default: vatra).
     #[arg(long, value_name = "PREFIX")]
     subject: Option<String>,
-    /// E-mail: the sender.
+    /// Email: sender address.
     #[arg(long, value_name = "ADDRESS")]
     from: Option<String>,
-    /// E-mail: a recipient; may be repeated.
+    /// Email: recipient address. Can be repeated.
     #[arg(long, value_name = "ADDRESS")]
     to: Vec<String>,
 }

@@ -1,4 +1,4 @@
-//! `vatra status` and `vatra digest`: how a node is, and whether two nodes show the same.
+//! `vatra status` and `vatra digest`, and helpers that format fields of API responses.
 
 use serde_json::Value;
 
@@ -6,7 +6,7 @@ use super::exit::Exit;
 use super::print::{self, Printer, health, wrap};
 use super::target::Target;
 
-/// Shows a node's state: first whether all is well, then the members, then the details.
+/// Prints a node's status: overall health, then members, then node details and links.
 pub(crate) fn status(target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let status = target.connect()?.get("/api/v1/status")?;
     if out.is_json() {
@@ -59,7 +59,7 @@ fn heading(status: &Value, issues: &[String]) -> String {
     }
 }
 
-/// What keeps a node from being well, each in a line. The node judges itself, by the rules of its doctor.
+/// Returns one message for each issue that the node reports. The node applies the same checks as `vatra doctor`.
 fn issues(status: &Value) -> Vec<String> {
     if status.get("healthy").is_none() {
         return vec!["this node version does not report its health".to_owned()];
@@ -71,13 +71,13 @@ fn issues(status: &Value) -> Vec<String> {
     list(status, "issues").iter().map(issue).collect()
 }
 
-/// A trouble as it is printed, as wide as the tables below it.
+/// Formats an issue as a list item, wrapped to the width of the tables.
 fn issue_lines(issue: &str) -> Vec<String> {
     let lines = wrap(&print::sanitize(issue), ISSUE_WIDTH).into_iter().enumerate();
     lines.map(|(number, line)| format!("{}{line}", if number == 0 { "  - " } else { "    " })).collect()
 }
 
-/// Columns of a trouble's text, behind its dash.
+/// Width of an issue's text in columns, excluding the list marker.
 const ISSUE_WIDTH: usize = 96;
 
 fn member_row(member: &Value) -> Vec<String> {
@@ -120,13 +120,13 @@ fn since(value: &Value) -> Option<String> {
     value.get("since").and_then(Value::as_str).map(format_time)
 }
 
-/// A time as people read it, to the second: `2026-11-24 02:30:05`, of UTC.
+/// Formats an RFC 3339 UTC timestamp to the second, such as `2026-11-24 02:30:05`.
 pub(crate) fn format_time(time: &str) -> String {
     let to_second: String = time.chars().take("2026-11-24T02:30:05".len()).collect();
     print::sanitize(&to_second.replace('T', " "))
 }
 
-/// Seconds in at most two units: `45 s`, `3 min 5 s`, `2 h 7 min`, `3 d 4 h`.
+/// Formats a number of seconds with at most two units, such as `45 s`, `3 min 5 s`, `2 h 7 min` or `3 d 4 h`.
 pub(crate) fn duration(seconds: Option<u64>) -> String {
     let Some(seconds) = seconds else { return "-".to_owned() };
     match seconds {
@@ -137,7 +137,7 @@ pub(crate) fn duration(seconds: Option<u64>) -> String {
     }
 }
 
-/// Prints a node's digest alone, so that a script can compare two.
+/// Prints the node's digest, followed by one line per audience, in a format that scripts can compare.
 pub(crate) fn digest(target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let api = target.connect()?;
     let status = api.get("/api/v1/status")?;
@@ -159,7 +159,7 @@ pub(crate) fn digest(target: &Target, out: &mut Printer) -> anyhow::Result<Exit>
     Ok(Exit::Success)
 }
 
-/// The single facts of a status in a fixed order; what a node does not tell is left out.
+/// Returns the node's details as name-value pairs in a fixed order, omitting those that the node does not report.
 fn details(status: &Value) -> Vec<(&'static str, String)> {
     let names = [
         "name",
@@ -196,7 +196,7 @@ fn details(status: &Value) -> Vec<(&'static str, String)> {
     details
 }
 
-/// A cut in words; an empty list of members means all.
+/// Describes an active link cut. An empty member list means all members.
 fn describe_drill(cut: &Value) -> String {
     let members = match list(cut, "members") {
         [] => "all members".to_owned(),
@@ -222,12 +222,12 @@ fn link_row(link: &Value) -> Vec<String> {
     vec![node, text(link, "member"), state, text(link, "since"), rtt]
 }
 
-/// The items of a list field, none when it is absent.
+/// Returns the items of an array field, or an empty slice if the field is absent.
 pub(crate) fn list<'a>(value: &'a Value, field: &str) -> &'a [Value] {
     value.get(field).and_then(Value::as_array).map_or(&[], Vec::as_slice)
 }
 
-/// A field as text: strings bare, absent or null as a dash.
+/// Formats a field with `flat`. An absent or null field becomes `-`.
 pub(crate) fn text(value: &Value, field: &str) -> String {
     match value.get(field) {
         None | Some(Value::Null) => "-".to_owned(),
@@ -235,12 +235,12 @@ pub(crate) fn text(value: &Value, field: &str) -> String {
     }
 }
 
-/// Where a record stands: one whose time has passed is expired, whatever its stored status.
+/// Returns `expired` if the record has expired, and its stored status otherwise.
 pub(crate) fn effective_status(record: &Value) -> String {
     if record.get("expired") == Some(&Value::Bool(true)) { "expired".to_owned() } else { text(record, "status") }
 }
 
-/// A value on one line: strings bare, lists joined, objects as `name value` pairs.
+/// Formats a JSON value on one line: strings unquoted, arrays comma-separated, and objects as `name value` pairs.
 pub(crate) fn flat(value: &Value) -> String {
     match value {
         Value::Null => "-".to_owned(),

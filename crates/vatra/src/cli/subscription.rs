@@ -1,4 +1,4 @@
-//! `vatra subscription`, and what `vatra sink` shares with it.
+//! `vatra subscription`, and the management subcommands that it shares with `vatra sink`.
 
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
@@ -13,11 +13,11 @@ use super::status::{flat, list, text};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum SubscriptionCommand {
-    /// Add a subscription for a program to follow; events wait for it from now on.
+    /// Add a named subscription for an API client. Events are queued for it from now on.
     Add {
         #[command(flatten)]
         new: NewSubscription,
-        /// Name of the program's token.
+        /// Name of the client's API token.
         #[arg(long = "for", value_name = "TOKEN_NAME")]
         program: String,
     },
@@ -27,48 +27,49 @@ pub(crate) enum SubscriptionCommand {
 
 #[derive(Debug, Args)]
 pub(crate) struct NewSubscription {
-    /// Its name in the site.
+    /// Name, unique within the site.
     name: String,
-    /// Only what matches, as min_severity=severe or sector=energy,water; repeated filters must all match.
+    /// Deliver only matching events, such as min_severity=severe or sector=energy,water. If repeated, all filters must
+    /// match.
     #[arg(long = "filter", value_name = "NAME=VALUE")]
     filters: Vec<String>,
-    /// Begin with the oldest that the node holds instead of now.
+    /// Start from the oldest stored event instead of the current position.
     #[arg(long)]
     from_start: bool,
-    /// Give these settings to one of this name; it keeps its place.
+    /// Replace the settings of an existing subscription or sink with this name, keeping its cursor.
     #[arg(long)]
     replace: bool,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct SubscriptionName {
-    /// The subscription or sink.
+    /// Name of the subscription or sink.
     name: String,
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ManageCommand {
-    /// List subscriptions and sinks, with what is wrong with each.
+    /// List subscriptions and sinks with their state and errors.
     List,
-    /// Deliver nothing, and keep the place.
+    /// Pause delivery, keeping the cursor.
     Pause(SubscriptionName),
-    /// Go on at once; a sink tries its dead letters first.
+    /// Resume delivery immediately. A sink retries its dead letters first.
     #[command(visible_alias = "redeliver")]
     Resume(SubscriptionName),
-    /// Deliver again.
+    /// Rewind the cursor to deliver past events again.
     Replay {
         #[command(flatten)]
         which: SubscriptionName,
-        /// What this node stored since then: a time, or how long ago, as 2h.
+        /// Replay events that this node stored since a duration ago (2h) or a time (2026-12-17T22:00).
         #[arg(long, value_name = "TIME", value_parser = input::past, required_unless_present = "from_start")]
         since: Option<WallMs>,
-        /// All that this node holds.
+        /// Replay all events that this node stores.
         #[arg(long, conflicts_with = "since")]
         from_start: bool,
     },
-    /// Give up a sink's dead letters.
+    /// Discard a sink's dead letters.
     Discard(SubscriptionName),
-    /// Remove one, with its place.
+    /// Remove a subscription or sink and its cursor.
     Remove(SubscriptionName),
 }
 
@@ -83,7 +84,7 @@ fn path(name: &str) -> String {
     format!("/api/v1/subscriptions/{}", percent_encode(name))
 }
 
-/// Adds a subscription for a `token` or a `sink`.
+/// Creates a subscription. `field` is `token` or `sink`, and `receiver` is the value of that request field.
 pub(super) fn add(
     new: &NewSubscription,
     field: &str,

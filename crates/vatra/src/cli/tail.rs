@@ -1,7 +1,8 @@
-//! `vatra tail`: follows a node's stream, and comes back by itself where it was.
+//! `vatra tail`: follows a node's event stream and reconnects automatically from the last cursor.
 //!
-//! Without a name nothing is saved: the last cursor lives in memory and is printed when the command gives up. With one the
-//! site keeps the place, and what was printed is not printed again, at whichever of its nodes the command comes back.
+//! Without `--name`, the cursor is kept only in memory and is printed when the stream is interrupted. With `--name`,
+//! the site stores the cursor, so the command can resume on any of the site's nodes without repeating acknowledged
+//! events.
 
 use std::io::{BufRead, BufReader, Read};
 use std::time::{Duration, Instant};
@@ -19,40 +20,41 @@ use super::print::{self, Printer};
 use super::status::text;
 use super::target::Target;
 
-/// Longest event that is read; a longer one is no event of ours.
+/// Maximum size of an event in bytes. A node never sends a larger event.
 const EVENT_BYTES_MAX: u64 = 16 * 1024 * 1024;
-/// First pause before coming back, doubled each time.
+/// Initial delay before reconnecting. The delay doubles after each attempt.
 const BACKOFF_MIN: Duration = Duration::from_millis(250);
-/// Longest pause before coming back.
+/// Maximum delay before reconnecting.
 const BACKOFF_MAX: Duration = Duration::from_secs(10);
-/// Time between acknowledgements of a named subscription.
+/// Interval between acknowledgements of a named subscription.
 const ACKNOWLEDGE_INTERVAL: Duration = Duration::from_secs(1);
-/// Most characters of a title on a line.
+/// Maximum length of a title in characters.
 const TITLE_CHARS_MAX: usize = 42;
 
 #[derive(Debug, Args)]
 pub(crate) struct TailArgs {
-    /// Begin with the oldest that the node holds instead of now.
+    /// Start from the oldest stored event instead of the current position.
     #[arg(long, conflicts_with = "cursor")]
     from_start: bool,
-    /// Go on after this cursor, of this node or portable.
+    /// Resume after this cursor, which is either specific to this node or portable.
     #[arg(long, value_name = "CURSOR")]
     cursor: Option<String>,
-    /// Go on where the subscription of this name was, at any node of the site; a new name begins now, or with --from-start.
+    /// Resume the named subscription, on any node of the site. A new name starts at the current position unless
+    /// --from-start is given.
     #[arg(long, value_name = "NAME", conflicts_with = "cursor")]
     name: Option<String>,
-    /// Only what matches, as severity=severe or owner=LT; repeated filters must all match.
+    /// Print only matching events, such as severity=severe or owner=LT. If repeated, all filters must match.
     #[arg(long = "filter", value_name = "NAME=VALUE", value_parser = input::filter)]
     filters: Vec<(String, String)>,
-    /// Also print heartbeats and checkpoints.
+    /// Also print heartbeat and checkpoint events.
     #[arg(long)]
     checkpoints: bool,
-    /// End after this many events.
+    /// Exit after printing this many events.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     count: Option<u64>,
 }
 
-/// Follows the stream until the count is reached, the node refuses, or somebody ends the process.
+/// Follows the stream until `--count` is reached, a permanent error occurs, or the process is terminated.
 pub(crate) fn run(args: &TailArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let api = target.connect()?;
     let mut tail = Tail { args, out, cursor: args.cursor.clone(), printed: 0, events: 0, last_ack: None };
@@ -67,7 +69,7 @@ pub(crate) fn run(args: &TailArgs, target: &Target, out: &mut Printer) -> anyhow
                 tail.acknowledge(&api);
                 end
             }
-            // A node that was never there is an error at once; one that was there may come back.
+            // Retry only after a successful connection, so that a wrong address fails immediately.
             Err(error) if was_connected && is_transient(&error) => StreamEnd::Broken(error.to_string()),
             Err(error) => return Err(error.into()),
         };
@@ -82,7 +84,7 @@ pub(crate) fn run(args: &TailArgs, target: &Target, out: &mut Printer) -> anyhow
     }
 }
 
-/// Whether asking again later may succeed.
+/// Returns whether a retry may succeed.
 fn is_transient(error: &ApiError) -> bool {
     match error {
         ApiError::Unreachable { .. } => true,
@@ -91,11 +93,11 @@ fn is_transient(error: &ApiError) -> bool {
     }
 }
 
-/// Why reading one answer ended.
+/// Reason why reading a stream response stopped.
 enum StreamEnd {
-    /// All events that were asked for are printed.
+    /// The number of events requested with `--count` has been printed.
     Complete,
-    /// The connection ended or was ended.
+    /// The connection was closed or failed, for the given reason.
     Broken(String),
 }
 
@@ -105,7 +107,7 @@ struct Tail<'a> {
     cursor: Option<String>,
     printed: u64,
     events: u64,
-    /// The cursor that the site was told last, and when.
+    /// Cursor and time of the last acknowledgement attempt.
     last_ack: Option<(String, Instant)>,
 }
 
@@ -122,7 +124,7 @@ impl Tail<'_> {
         format!("/api/v1/stream.ndjson{}", query(&parameters))
     }
 
-    /// Tells the site what was printed, so that the reader goes on behind it.
+    /// Acknowledges the current cursor, so that a named subscription resumes after the printed events.
     fn acknowledge(&mut self, api: &Api) {
         let (Some(name), Some(cursor)) = (&self.args.name, &self.cursor) else { return };
         if self.last_ack.as_ref().is_some_and(|(acknowledged, _)| acknowledged == cursor) {
@@ -136,7 +138,7 @@ impl Tail<'_> {
             &[],
         ) {
             Ok(_) => {}
-            // What is not acknowledged comes again; the next acknowledgement covers it.
+            // A failure is harmless: unacknowledged events are redelivered, and the next acknowledgement covers them.
             Err(error) => print::note(&format!("failed to save the cursor of subscription {name}: {error}")),
         }
         self.last_ack = Some((cursor.clone(), Instant::now()));
@@ -164,7 +166,7 @@ impl Tail<'_> {
         }
     }
 
-    /// Prints an event and remembers its cursor, in this order: what was printed is behind us.
+    /// Prints an event, then advances the cursor. In this order, a failed write cannot skip an event.
     fn handle_event(&mut self, event: &Value) -> anyhow::Result<()> {
         self.events += 1;
         let kind = event.get("type").and_then(Value::as_str).unwrap_or_default();
@@ -201,12 +203,12 @@ impl Tail<'_> {
     }
 }
 
-/// The place after an event: its extension attribute `cursor`.
+/// Returns the event's `cursor` extension attribute, which is the position after the event.
 fn cursor_of(event: &Value) -> Option<&str> {
     event.get("cursor").and_then(Value::as_str)
 }
 
-/// One line of a stream without its end; `None` at the end of the stream.
+/// Reads one line without its newline. Returns `None` at the end of the stream.
 fn read_line(reader: &mut impl BufRead) -> std::io::Result<Option<Vec<u8>>> {
     let mut line = Vec::new();
     let length = reader.take(EVENT_BYTES_MAX).read_until(b'\n', &mut line)?;
@@ -214,7 +216,7 @@ fn read_line(reader: &mut impl BufRead) -> std::io::Result<Option<Vec<u8>>> {
         return Ok(None);
     }
     if line.pop_if(|last| *last == b'\n').is_none() {
-        // The connection broke inside an event: it will come again, whole.
+        // Discard the partial event. The node sends it again after the reconnect.
         return Err(std::io::Error::other("connection closed in the middle of an event"));
     }
     Ok(Some(line))
@@ -230,10 +232,10 @@ fn format_event(event: &Value) -> String {
     let name = match (data.get("title"), data.get("name")) {
         (Some(_), _) => text(data, "title"),
         (None, Some(_)) => text(data, "name"),
-        // Of a record that has left the reader's sight only its id is told.
+        // An event for a record that the reader can no longer see contains only the ID.
         (None, None) => "no longer visible".to_owned(),
     };
-    // Why a record has left the filter says more than that it has.
+    // Show why the record no longer matches the filter, such as a cancellation.
     let cause = event.get("cause").and_then(Value::as_str).and_then(|cause| cause.rsplit('.').next());
     let name = cause.map_or(name.clone(), |cause| format!("({cause}) {name}"));
     let line = format!(

@@ -1,4 +1,4 @@
-//! Which node a command talks to: its directory, or an address and a token.
+//! Selection of the target node, by directory or by URL and token.
 
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -12,38 +12,38 @@ use vatra_node::config::ConfigFile;
 use super::api::{Api, IO_TIMEOUT, TlsArgs};
 use super::exit::usage;
 
-/// Options that name a node, and how to print what it answers.
+/// Global options that select a node and the output format.
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Node and output")]
 pub(crate) struct Target {
-    /// Directory of the node: its node.toml gives the API address, its admin.token the token.
+    /// Node directory. The API address is read from its node.toml and the token from its admin.token.
     #[arg(long, global = true, value_name = "DIR")]
     pub(crate) dir: Option<PathBuf>,
-    /// Address of the node's API, as http://127.0.0.1:4101, or with https where it is served over TLS; goes before
-    /// --dir, which goes before VATRA_API in the environment.
+    /// URL of the node's API, such as http://127.0.0.1:4101 (https:// for TLS). Overrides --dir, which overrides the
+    /// VATRA_API environment variable.
     #[arg(long, global = true, value_name = "URL")]
     pub(crate) api: Option<String>,
-    /// Token for the API; goes before the admin.token of --dir, which goes before VATRA_TOKEN in the
-    /// environment. The environment keeps it out of process lists.
+    /// API token. Overrides the admin.token in --dir, which overrides the VATRA_TOKEN environment variable. Prefer the
+    /// variable, because arguments are visible in the process list.
     #[arg(long, global = true, value_name = "TOKEN")]
     pub(crate) token: Option<String>,
     #[command(flatten)]
     tls: TlsArgs,
-    /// Print JSON instead of tables.
+    /// Print JSON instead of text.
     #[arg(long, global = true)]
     pub(crate) json: bool,
 }
 
-/// Longest token that is read from a file.
+/// Maximum size of a token file in bytes.
 const TOKEN_BYTES_MAX: u64 = 4096;
 
 impl Target {
-    /// The API of the node that the options name.
+    /// Returns a client for the selected node, with the default timeout. Sends no request.
     pub(crate) fn connect(&self) -> anyhow::Result<Api> {
         self.connect_with_timeout(IO_TIMEOUT)
     }
 
-    /// The same for a node that must not be silent for longer than this.
+    /// Like `connect`, but with the given timeout for each read and write.
     pub(crate) fn connect_with_timeout(&self, io_timeout: Duration) -> anyhow::Result<Api> {
         let url = self.url()?;
         self.tls.check(&url, self.api.is_none() && self.dir.is_some())?;
@@ -51,7 +51,7 @@ impl Target {
             (Some(token), _) => Some(token.trim().to_owned()),
             (None, Some(dir)) => match read_admin_token(dir) {
                 Ok(token) => Some(token),
-                // Its file is meant to be deleted once the token is kept elsewhere.
+                // Operators are expected to delete `admin.token` once the token is stored elsewhere.
                 Err(error) => Some(env_var("VATRA_TOKEN")?.ok_or(error)?),
             },
             (None, None) => env_var("VATRA_TOKEN")?,
@@ -59,12 +59,12 @@ impl Target {
         Api::new(&url, token.as_deref(), io_timeout, &self.tls)
     }
 
-    /// The API for what needs no token.
+    /// Returns an unauthenticated client for the selected node.
     pub(crate) fn connect_without_token(&self) -> anyhow::Result<Api> {
         Api::new(&self.url()?, None, IO_TIMEOUT, &self.tls)
     }
 
-    /// Address of the node's API.
+    /// Returns the API URL from `--api`, `--dir` or `VATRA_API`, in that order of precedence.
     fn url(&self) -> anyhow::Result<String> {
         match (&self.api, &self.dir) {
             (Some(url), _) => Ok(url.clone()),
@@ -74,13 +74,13 @@ impl Target {
         }
     }
 
-    /// The node's directory, for commands that change files in it.
+    /// Returns `--dir`, for commands that need the node's files. Returns a usage error if the option is not set.
     pub(crate) fn directory(&self) -> anyhow::Result<&Path> {
         self.dir.as_deref().ok_or_else(|| usage("this command requires a node directory; specify it with --dir DIR"))
     }
 }
 
-/// A variable's text; an empty one counts as unset.
+/// Returns the trimmed value of an environment variable, treating an empty value as unset.
 fn env_var(name: &str) -> anyhow::Result<Option<String>> {
     match std::env::var(name) {
         Ok(text) if text.trim().is_empty() => Ok(None),
@@ -95,7 +95,7 @@ fn api_url_of(dir: &Path) -> anyhow::Result<String> {
     Ok(format!("http://{}", connect_address(listen)))
 }
 
-/// A node that listens on every address answers on loopback.
+/// Returns the address to connect to for `listen`, replacing a wildcard address with loopback.
 fn connect_address(listen: SocketAddr) -> SocketAddr {
     let ip = match listen.ip() {
         IpAddr::V4(ip) if ip.is_unspecified() => IpAddr::V4(Ipv4Addr::LOCALHOST),

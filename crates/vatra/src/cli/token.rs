@@ -1,4 +1,4 @@
-//! `vatra token`: who may call a node's API.
+//! `vatra token`: manages the API tokens of a node.
 
 use anyhow::Context;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
@@ -18,33 +18,33 @@ use vatra_store::replace_file;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum TokenCommand {
-    /// Make a token and print it, this one time; the node keeps its SHA-256 alone.
+    /// Create a token and print it. It cannot be shown again, because the node stores only its SHA-256 hash.
     Add(AddArgs),
-    /// List the tokens: whose they are and what they may do.
+    /// List tokens with their roles and TLP clearances.
     List,
-    /// Take a token back; streams that were opened with it end.
+    /// Revoke a token and close the streams opened with it.
     Remove(RemoveArgs),
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct AddArgs {
-    /// Name of the caller, for logs and for taking the token back.
+    /// Name of the client, used in logs and to revoke the token.
     #[arg(long, value_name = "NAME", value_parser = check_token_name)]
     name: String,
-    /// What the caller may do; each role includes those before it.
+    /// Role of the client. Each role includes the permissions of those listed before it.
     #[arg(long, value_name = "ROLE", value_parser = roles())]
     role: TokenRole,
-    /// The strictest label that the caller may read.
+    /// Most restrictive TLP label that the client may read.
     #[arg(long, value_name = "TLP", default_value = "green", value_parser = labels())]
     tlp: Tlp,
-    /// Let the caller make only records that are sealed for some of these members.
+    /// Allow the client to create only records sealed to a subset of these members (comma-separated).
     #[arg(long, value_name = "MEMBER", value_delimiter = ',')]
     may_address: Option<Vec<MemberCode>>,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct RemoveArgs {
-    /// Name of the token.
+    /// Name of the token to revoke.
     name: String,
 }
 
@@ -57,7 +57,7 @@ fn labels() -> impl TypedValueParser<Value = Tlp> {
     PossibleValuesParser::new(words).try_map(|word| Tlp::find(&word).ok_or("invalid TLP label"))
 }
 
-/// Runs a token command.
+/// Runs a `vatra token` subcommand.
 pub(crate) fn run(command: TokenCommand, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     match command {
         TokenCommand::Add(args) => add(args, target, out),
@@ -66,7 +66,7 @@ pub(crate) fn run(command: TokenCommand, target: &Target, out: &mut Printer) -> 
     }
 }
 
-/// All tokens of a node: those of `node.toml`, then those of the file that these commands keep.
+/// Returns the tokens defined in `node.toml`, and the tokens file that these commands manage.
 fn read_tokens(target: &Target) -> anyhow::Result<(Vec<TokenConfig>, TokensFile)> {
     let dir = target.directory()?;
     Ok((ConfigFile::read(dir)?.tokens()?, TokensFile::read(dir)?))
@@ -88,7 +88,7 @@ fn add(args: AddArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit
         file.with(&TokenConfig { name: name.clone(), sha256: Sha256::digest(&token).into(), role, tlp, may_address })?;
     save(&file, target)?;
     drop(lock);
-    // Before anything else can fail: it is told this one time.
+    // Print the token before the reload, which can fail. The token cannot be recovered later.
     if out.is_json() {
         out.json(&json!({"name": name, "role": role.as_str(), "tlp": tlp, "token": token}))?;
     } else {

@@ -1,10 +1,12 @@
-//! What an epoch of a charter changes against the one before, in words for those who are to sign it.
+//! Human-readable differences between charter epochs, for review before signing.
 
 use vatra_model::charter::{CharterEpoch, CharterMember, Revocation};
 
 use super::fingerprint_of;
 
-/// One sentence for each change, members by code first.
+/// Returns one line per change from `before` to `after`, starting with member changes in code order.
+///
+/// Returns an empty list for the first epoch.
 pub(crate) fn changes(before: Option<&CharterEpoch>, after: &CharterEpoch) -> Vec<String> {
     let Some(before) = before else { return Vec::new() };
     let mut changes = Vec::new();
@@ -64,7 +66,7 @@ fn member_changes(before: &CharterMember, after: &CharterMember) -> Vec<String> 
     changes
 }
 
-/// What is revoked, and how much of it stays valid.
+/// Describes a revocation and the number of entries that remain valid.
 pub(crate) fn describe_revocation(revocation: &Revocation) -> String {
     let key = revocation.key.short();
     let subject = match revocation.name.as_str() {
@@ -81,7 +83,7 @@ pub(crate) fn describe_revocation(revocation: &Revocation) -> String {
     format!("{subject} is revoked{by}: {valid}")
 }
 
-/// How long old alerts are kept.
+/// Describes the retention policy of an epoch.
 pub(crate) fn describe_retention(epoch: &CharterEpoch) -> String {
     let Some(retention) = &epoch.retention else { return "closed and expired alerts are kept indefinitely".to_owned() };
     let time = match retention.seconds {

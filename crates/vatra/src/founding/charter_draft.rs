@@ -1,7 +1,7 @@
-//! A charter epoch in the making: a TOML file that people read, sign in copies and send back.
+//! Charter drafts: TOML files that members review, sign independently and return for merging.
 //!
-//! What is signed is the epoch built from the file's plain fields; signatures are kept beside them
-//! and hold for exactly these fields.
+//! Signatures cover the epoch built from the file's plain-text fields. They are stored in the same file, and editing
+//! any of those fields invalidates them.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -21,29 +21,29 @@ use vatra_node::config::{FileKind, read_file};
 use super::charter_changes::changes;
 use super::{MemberKeys, PublicMember, fingerprint_of, replace_file};
 
-/// A draft file is base64 of at most a charter and an epoch, and text.
+/// Maximum size of a draft file in bytes, which allows for a charter and an epoch in base64 plus the plain-text fields.
 const DRAFT_BYTES_MAX: usize = 4 * CHARTER_BYTES_MAX;
 
-/// The next epoch of a charter, with the signatures collected so far.
+/// Proposed next epoch of a charter, with the signatures collected so far.
 #[derive(Debug)]
 pub(crate) struct CharterDraft {
     previous: Option<Charter>,
     federation: String,
     members: Vec<CharterMember>,
-    /// New ones, by key and member; what earlier epochs revoked stays so.
+    /// Revocations added by this epoch, sorted by key and member. Revocations in earlier epochs remain in effect.
     revocations: Vec<Revocation>,
     groups: BTreeMap<String, Audience>,
     retention: Option<Retention>,
-    /// Present once somebody has signed; its epoch equals the plain fields.
+    /// Signed form of the epoch, present after the first signature. Its contents equal the fields above.
     signed: Option<SignedEpoch>,
 }
 
-/// How far the collecting of signatures is.
+/// Signature count of a draft.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Votes {
-    /// Valid signatures of entitled roots.
+    /// Number of valid signatures by root keys that are eligible to vote.
     pub(crate) have: usize,
-    /// Signatures needed.
+    /// Number of signatures required.
     pub(crate) need: usize,
 }
 
@@ -77,7 +77,7 @@ struct DraftRevocation {
     key: NodeKey,
     #[serde(default, skip_serializing_if = "String::is_empty")]
     node: String,
-    /// A member that made the revocation itself, for its own logs alone.
+    /// Member that issued the revocation on its own, in which case it applies only to that member's logs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     only_of: Option<MemberCode>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -112,7 +112,7 @@ enum DraftRole {
 }
 
 impl CharterDraft {
-    /// The first epoch of a new federation, without members yet.
+    /// Creates a draft of the first epoch of a new federation, with no members.
     pub(crate) fn first(federation: &str) -> CharterDraft {
         CharterDraft {
             previous: None,
@@ -125,7 +125,9 @@ impl CharterDraft {
         }
     }
 
-    /// The epoch after a charter, with the members that it has now. What members revoked alone is taken in.
+    /// Creates a draft of the epoch after `previous`, with the same members and settings.
+    ///
+    /// Revocations that members have issued on their own are included in the new epoch.
     pub(crate) fn after(previous: Charter) -> CharterDraft {
         let current = previous.current();
         CharterDraft {
@@ -139,22 +141,22 @@ impl CharterDraft {
         }
     }
 
-    /// Number of the epoch.
+    /// Returns the epoch number, starting from 1.
     pub(crate) fn epoch_number(&self) -> u64 {
         self.previous.as_ref().map_or(1, |charter| charter.current().epoch.saturating_add(1))
     }
 
-    /// Name of the federation.
+    /// Returns the name of the federation.
     pub(crate) fn federation(&self) -> &str {
         &self.federation
     }
 
-    /// Members so far, sorted by code.
+    /// Returns the members, sorted by code.
     pub(crate) fn members(&self) -> &[CharterMember] {
         &self.members
     }
 
-    /// Adds a member, or replaces the one with its code.
+    /// Adds a member, replacing any member with the same code.
     pub(crate) fn add(&mut self, member: &PublicMember, role: MemberRole) -> anyhow::Result<()> {
         self.ensure_unsigned()?;
         self.members.retain(|other| other.code != member.code);
@@ -163,7 +165,7 @@ impl CharterDraft {
         Ok(())
     }
 
-    /// Removes a member.
+    /// Removes a member, including from groups and retention waivers. Groups that become empty are removed.
     pub(crate) fn remove(&mut self, code: MemberCode) -> anyhow::Result<()> {
         self.ensure_unsigned()?;
         let count = self.members.len();
@@ -180,7 +182,7 @@ impl CharterDraft {
         Ok(())
     }
 
-    /// Adds, replaces or removes a group.
+    /// Adds or replaces a group, or removes it if `members` is `None`.
     pub(crate) fn set_group(&mut self, name: &str, members: Option<Audience>) -> anyhow::Result<()> {
         self.ensure_unsigned()?;
         match members {
@@ -195,24 +197,25 @@ impl CharterDraft {
         Ok(self.epoch().check()?)
     }
 
-    /// Says when old alerts are pruned.
+    /// Sets the retention policy. `None` keeps alerts indefinitely.
     pub(crate) fn set_retention(&mut self, retention: Option<Retention>) -> anyhow::Result<()> {
         self.ensure_unsigned()?;
         self.retention = retention;
         Ok(self.epoch().check()?)
     }
 
-    /// Keys that this epoch revokes.
+    /// Returns the revocations added by this epoch.
     pub(crate) fn revocations(&self) -> &[Revocation] {
         &self.revocations
     }
 
-    /// Revokes a node's key. Of a key that is revoked already, a log can only end earlier.
+    /// Revokes a node key. If the key is already revoked, its logs can only be shortened further.
     pub(crate) fn revoke(&mut self, mut revocation: Revocation) -> anyhow::Result<()> {
         self.ensure_unsigned()?;
         let earlier = self.previous.as_ref().map(Charter::revocations).unwrap_or_default();
         let is_same_key = |existing: &&Revocation| existing.scope() == revocation.scope();
         if let Some(before) = self.revocations.iter().find(is_same_key).or_else(|| earlier.iter().find(is_same_key)) {
+            // Intersect with the earlier revocation, so that entries already invalidated cannot become valid again.
             revocation
                 .last_valid
                 .retain(|(log, _, _)| before.last_valid.iter().any(|(existing, _, _)| existing == log));
@@ -233,7 +236,8 @@ impl CharterDraft {
         Ok(())
     }
 
-    /// Adds the signature of a member's root, if that root has a vote.
+    /// Signs the draft with the member's root key and returns the new signature count. Fails if that key is not
+    /// eligible to vote.
     pub(crate) fn sign(&mut self, member: &MemberKeys) -> anyhow::Result<Votes> {
         let mut signed = self.signed_or_unsigned()?;
         let root = member.public.root;
@@ -249,7 +253,7 @@ impl CharterDraft {
         self.votes()
     }
 
-    /// Adds the signatures that a copy of this draft has collected.
+    /// Merges the signatures from a copy of this draft. Fails if the copy has different contents.
     pub(crate) fn merge(&mut self, copy: &CharterDraft) -> anyhow::Result<()> {
         let Some(theirs) = &copy.signed else { return Ok(()) };
         let mut signed = self.signed_or_unsigned()?;
@@ -258,37 +262,37 @@ impl CharterDraft {
         Ok(())
     }
 
-    /// Signatures there are and signatures needed; an invalid one is an error.
+    /// Returns the numbers of collected and required signatures. Fails if any signature is invalid.
     pub(crate) fn votes(&self) -> anyhow::Result<Votes> {
         let signed = self.signed_or_unsigned()?;
         let (have, need) = signed.votes(self.voters(signed.epoch()))?;
         Ok(Votes { have, need })
     }
 
-    /// What is new against the epoch before.
+    /// Describes the changes from the previous epoch.
     pub(crate) fn changes(&self) -> Vec<String> {
         changes(self.previous.as_ref().map(Charter::current), &self.epoch())
     }
 
-    /// The epoch that a signature would be for, and the hash of it.
+    /// Returns the epoch in the form that is hashed and signed, with any signatures collected so far.
     pub(crate) fn to_sign(&self) -> anyhow::Result<SignedEpoch> {
         self.signed_or_unsigned()
     }
 
-    /// Codes of the members of which more than half must sign.
+    /// Returns the codes of the eligible signers, more than half of whom must sign.
     pub(crate) fn voter_codes(&self) -> Vec<MemberCode> {
         let own = self.epoch();
         self.voters(&own).full_members().map(|member| member.code).collect()
     }
 
-    /// Codes of the entitled members that have signed.
+    /// Returns the codes of the eligible signers that have signed.
     pub(crate) fn signers(&self) -> anyhow::Result<Vec<MemberCode>> {
         let signed = self.signed_or_unsigned()?;
         let voters = self.voters(signed.epoch()).full_members();
         Ok(voters.filter(|voter| signed.signers().any(|root| *root == voter.root)).map(|voter| voter.code).collect())
     }
 
-    /// The charter with this epoch in force; refused without enough signatures.
+    /// Returns the charter extended with this epoch. Fails if there are not enough signatures.
     pub(crate) fn finish(&self) -> anyhow::Result<Charter> {
         let signed = self.signed_or_unsigned()?;
         match &self.previous {
@@ -301,7 +305,7 @@ impl CharterDraft {
         }
     }
 
-    /// Reads a draft file; the chain and the signatures in it are verified.
+    /// Reads a draft file, verifying the previous charter and the signatures in it.
     pub(crate) fn read(path: &Path) -> anyhow::Result<CharterDraft> {
         let file_name = || path.display().to_string();
         let bytes = read_file(path, DRAFT_BYTES_MAX).with_context(|| match path.try_exists() {
@@ -316,12 +320,12 @@ impl CharterDraft {
         CharterDraft::from_file(file).with_context(file_name)
     }
 
-    /// Writes a new draft file.
+    /// Writes the draft to a new file. Fails if the file exists.
     pub(crate) fn write_new(&self, path: &Path) -> anyhow::Result<()> {
         Ok(write_new(path, self.to_text()?.as_bytes(), 0o644)?)
     }
 
-    /// Replaces the draft file.
+    /// Atomically replaces an existing draft file.
     pub(crate) fn replace(&self, path: &Path) -> anyhow::Result<()> {
         replace_file(path, self.to_text()?.as_bytes()).with_context(|| path.display().to_string())
     }
@@ -341,6 +345,7 @@ impl CharterDraft {
         }
     }
 
+    /// Returns the epoch whose full members vote on this draft: the previous epoch, or `own` for the first epoch.
     fn voters<'a>(&'a self, own: &'a CharterEpoch) -> &'a CharterEpoch {
         self.previous.as_ref().map_or(own, Charter::current)
     }
@@ -454,7 +459,7 @@ impl DraftMember {
     }
 }
 
-/// Whether a file is a draft rather than a finished charter: drafts are text, charters are not.
+/// Returns whether a file is a draft, which is UTF-8 text, rather than a finished charter, which is binary.
 pub(crate) fn is_draft(path: &Path) -> anyhow::Result<bool> {
     let bytes = read_file(path, DRAFT_BYTES_MAX).with_context(|| path.display().to_string())?;
     Ok(std::str::from_utf8(&bytes).is_ok())

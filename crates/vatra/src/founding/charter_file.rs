@@ -1,4 +1,6 @@
-//! The charter in a node's directory. A running node keeps it up to date, so commands go by it.
+//! Access to the charter file in a node directory.
+//!
+//! A running node keeps this file up to date, so commands treat it as the node's current charter.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -10,24 +12,28 @@ use vatra_node::config::{ConfigFile, NotAdmitted, read_charter};
 
 use super::{lock_files, replace_file};
 
-/// The charter in force at a node.
+/// Reads the current charter of the node in `dir`.
 pub(crate) fn current_charter(dir: &Path) -> anyhow::Result<Charter> {
     Ok(read_charter(&charter_path_and_certificate(dir)?.0)?)
 }
 
-/// Puts a charter into a node's directory, with what the one there has beyond it. `false` if it says nothing new.
+/// Merges `charter` into the charter file of the node in `dir`. Returns `false` if it adds nothing new.
+///
+/// # Errors
+///
+/// Fails if `charter` does not admit the node, belongs to another federation, or has diverged from the node's charter.
 pub(crate) fn install_charter(dir: &Path, charter: &Charter) -> anyhow::Result<bool> {
     let certificate = charter_path_and_certificate(dir)?.1;
     NotAdmitted::check(charter, &certificate).map_err(|error| anyhow::anyhow!("{error}; {}", error.remedy()))?;
     write_charter(dir, charter)
 }
 
-/// The same of one that may not admit the node.
+/// Like `install_charter`, but does not require `charter` to admit the node.
 pub(crate) fn write_charter(dir: &Path, charter: &Charter) -> anyhow::Result<bool> {
     let _lock = lock_files(dir)?;
     let (path, _) = charter_path_and_certificate(dir)?;
     let mut newer = charter.clone();
-    // A node that never ran has nothing that a corrected charter could contradict.
+    // A node that has never run has no store, so its charter can be overwritten with a corrected one.
     let has_run = ConfigFile::read(dir)?.store(dir)?.path.exists();
     if has_run && fs::exists(&path).with_context(|| path.display().to_string())? {
         let installed = read_charter(&path)?;

@@ -1,4 +1,4 @@
-//! A whole federation for a lab in one go: members, charter, nodes that know each other.
+//! Generation of a complete test federation: member keys, a charter and peered node directories.
 
 use std::fs;
 use std::net::{IpAddr, SocketAddr};
@@ -16,25 +16,25 @@ use vatra_transport::DialAddress;
 
 use super::{CharterDraft, MemberKeys, create_private_dir};
 
-/// Most nodes of one lab.
+/// Maximum number of nodes in a lab.
 const NODES_MAX: usize = 256;
 
-/// Who dials whom.
+/// Topology of the links between a lab's nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Topology {
-    /// Every node links with every other.
+    /// Every node links with every other node.
     #[default]
     Full,
-    /// Each node links with the one before and the one after it.
+    /// Each node links with the previous and the next node.
     Line,
-    /// A line whose ends are linked.
+    /// Like line, but the first and last nodes are also linked.
     Ring,
-    /// All nodes link with the first.
+    /// Every node links only with the first node.
     Star,
 }
 
 impl Topology {
-    /// Nodes that node `index` of `count` links with, in order.
+    /// Returns the indexes of the neighbours of node `index` among `count` nodes, in ascending order.
     pub(crate) fn neighbours(self, index: usize, count: usize) -> Vec<usize> {
         let is_linked = |other: usize| match self {
             Topology::Full => true,
@@ -46,45 +46,45 @@ impl Topology {
     }
 }
 
-/// A lab that is to be made.
+/// Parameters of a lab to create.
 #[derive(Clone, Debug)]
 pub(crate) struct LabPlan {
-    /// Members, in the order of their nodes.
+    /// Member codes, in node order.
     pub(crate) members: Vec<MemberCode>,
-    /// Nodes of each member.
+    /// Number of nodes per member.
     pub(crate) nodes_per_site: usize,
-    /// First port: node i uses `base_port + 2i` for the mesh and the next for its API.
+    /// First port. Node i uses `base_port + 2i` for links and the next port for its API.
     pub(crate) base_port: u16,
-    /// Address of each node; `{}` stands for its number from 1.
+    /// IP address template, in which `{}` is replaced by the node's one-based number.
     pub(crate) host: String,
-    /// Who dials whom.
+    /// Topology of the links between nodes.
     pub(crate) topology: Topology,
 }
 
-/// A lab as it was made.
+/// Lab that has been created on disk.
 #[derive(Debug)]
 pub(crate) struct Lab {
-    /// Its nodes in order.
+    /// Nodes, in member order.
     pub(crate) nodes: Vec<LabNode>,
 }
 
-/// One node of a lab.
+/// Name, directory and addresses of a lab node.
 #[derive(Debug)]
 pub(crate) struct LabNode {
-    /// Name of the node and of its directory, such as `ua-1`.
+    /// Name of the node and its directory, such as `ua-1`.
     pub(crate) name: String,
-    /// Its member.
+    /// Member that owns the node.
     pub(crate) member: MemberCode,
-    /// Its directory.
+    /// Node directory.
     pub(crate) dir: PathBuf,
-    /// UDP address of its mesh.
+    /// UDP address for links.
     pub(crate) mesh: SocketAddr,
-    /// TCP address of its API.
+    /// TCP address of the API.
     pub(crate) api: SocketAddr,
 }
 
 impl LabPlan {
-    /// Makes the lab in a directory that is new or empty.
+    /// Creates the lab in `dir`, which must be empty or not yet exist.
     pub(crate) fn create(&self, dir: &Path, now: WallMs) -> anyhow::Result<Lab> {
         let nodes = self.nodes(dir)?;
         create_private_dir(dir)?;
@@ -123,14 +123,14 @@ impl LabPlan {
             certificates.push(plan.create(&node.dir, (keys.public.code, &keys.root), now)?);
             keys.install_sealing_keys(&node.dir)?;
         }
-        // Nodes that may all link find each other by the charter.
+        // In a full mesh, nodes discover each other from the addresses in the charter.
         if self.topology != Topology::Full {
             self.configure_peers(&nodes, &certificates)?;
         }
         Ok(Lab { nodes })
     }
 
-    /// Tells every node its neighbours; both ends dial.
+    /// Adds each node's neighbours to its peer list. Both ends of a link dial.
     fn configure_peers(&self, nodes: &[LabNode], certificates: &[SignedCertificate]) -> anyhow::Result<()> {
         for (index, node) in nodes.iter().enumerate() {
             let neighbours = self.topology.neighbours(index, nodes.len());
@@ -147,7 +147,7 @@ impl LabPlan {
         Ok(())
     }
 
-    /// The nodes with their places, before anything is written.
+    /// Validates the plan and returns each node's directory and addresses, without writing anything.
     fn nodes(&self, dir: &Path) -> anyhow::Result<Vec<LabNode>> {
         let members = self.members.len();
         anyhow::ensure!(

@@ -1,4 +1,4 @@
-//! A member's own files: its two secret keys, and the public file that it hands to the others.
+//! A member's key directory: the secret root and sealing keys, and the public member file.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -20,39 +20,40 @@ use super::{create_private_dir, ensure_absent, passphrase};
 const ROOT_FILE: &str = "root.key";
 const SEALING_FILE: &str = "sealing.key";
 const PUBLIC_FILE: &str = "member.toml";
-/// Largest public member file in bytes.
+/// Maximum size of a public member file in bytes.
 const PUBLIC_BYTES_MAX: usize = 64 * 1024;
 
-/// A member's keys, held by the member alone.
+/// Secret root key and public identity of a member, loaded from its key directory.
 #[derive(Debug)]
 pub(crate) struct MemberKeys {
-    /// Signs node certificates and charters.
+    /// Root key, which signs node certificates and charters.
     pub(crate) root: Key,
-    /// What the others may know.
+    /// Public identity of the member.
     pub(crate) public: PublicMember,
-    /// Where they are.
+    /// Key directory.
     dir: PathBuf,
 }
 
-/// What a member hands to the keeper of the charter.
+/// Public identity of a member: the contents of `member.toml` and of a join request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct PublicMember {
-    /// Its code.
+    /// Member code.
     pub(crate) code: MemberCode,
-    /// Its name.
+    /// Member name.
     pub(crate) name: String,
-    /// Its root key.
+    /// Public root key.
     pub(crate) root: RootKey,
-    /// Its X25519 sealing key, in hexadecimal.
+    /// Public X25519 sealing key, in hexadecimal.
     pub(crate) sealing: String,
-    /// Where its nodes can be reached first; they tell themselves when they move.
+    /// Initial addresses of the member's nodes. Nodes announce later address changes themselves.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) addresses: Vec<String>,
 }
 
 impl MemberKeys {
-    /// Makes the keys of a new member and writes them, with the public file, into a directory.
+    /// Generates the keys of a new member and writes them, with the public member file, to `dir`. Never overwrites a
+    /// file.
     pub(crate) fn create(
         dir: &Path,
         code: MemberCode,
@@ -85,19 +86,21 @@ impl MemberKeys {
         Ok(MemberKeys { root, public, dir: dir.to_owned() })
     }
 
-    /// Lets a node show what is sealed to the member.
+    /// Copies the member's sealing keys to a node directory, so that the node can decrypt sealed records.
     pub(crate) fn install_sealing_keys(&self, node: &Path) -> anyhow::Result<()> {
         sealing::add(node, &sealing::keys_in(&self.dir)?)
     }
 
-    /// Writes the root key anew, under a passphrase or without one.
+    /// Rewrites the root key file, encrypted with `passphrase`, or unencrypted if it is `None`.
     pub(crate) fn set_passphrase(&self, passphrase: Option<&str>) -> anyhow::Result<()> {
         let path = self.dir.join(ROOT_FILE);
         replace_file(&path, self.root.to_text(KeyKind::Root, passphrase)?.as_bytes())
             .with_context(|| path.display().to_string())
     }
 
-    /// Reads a member's directory; the root key must be the one that the public file names.
+    /// Loads a key directory, requesting the passphrase if the root key is encrypted.
+    ///
+    /// Fails if the root key does not match the public member file.
     pub(crate) fn load(dir: &Path) -> anyhow::Result<MemberKeys> {
         let public = PublicMember::read(&dir.join(PUBLIC_FILE))?;
         let root = match Key::load(&dir.join(ROOT_FILE), KeyKind::Root) {
@@ -115,7 +118,7 @@ impl MemberKeys {
     }
 }
 
-/// Whether a file is a request to join, or a member's public file, which is the same.
+/// Returns whether a file is a join request or a public member file, which share one format.
 pub(crate) fn is_request(path: &Path) -> anyhow::Result<bool> {
     let bytes =
         read_file(path, PUBLIC_BYTES_MAX.max(CHARTER_BYTES_MAX * 4)).with_context(|| path.display().to_string())?;
@@ -123,7 +126,7 @@ pub(crate) fn is_request(path: &Path) -> anyhow::Result<bool> {
 }
 
 impl PublicMember {
-    /// Reads a public member file, or the one in a member's directory.
+    /// Reads a public member file, or the `member.toml` inside `path` if it is a directory.
     pub(crate) fn read(path: &Path) -> anyhow::Result<PublicMember> {
         let path: PathBuf = if fs::metadata(path).is_ok_and(|metadata| metadata.is_dir()) {
             anyhow::ensure!(
@@ -144,6 +147,7 @@ impl PublicMember {
             toml::from_str(&text).with_context(|| format!("{}: not a join request", path.display()))?;
         member.check().with_context(|| path.display().to_string())?;
         let fingerprint = member.fingerprint();
+        // An operator may have read the fingerprint from the comment, so it must match the keys.
         let stated = text.lines().filter(|line| line.starts_with('#')).find_map(fingerprint_in);
         if let Some(stated) = stated.filter(|stated| *stated != fingerprint) {
             anyhow::bail!(
@@ -156,7 +160,7 @@ impl PublicMember {
         Ok(member)
     }
 
-    /// The member as a charter names it.
+    /// Converts the member to a charter entry with the given role.
     pub(crate) fn to_charter(&self, role: MemberRole) -> anyhow::Result<CharterMember> {
         Ok(CharterMember {
             code: self.code,
@@ -168,12 +172,12 @@ impl PublicMember {
         })
     }
 
-    /// A short text that two people compare by telephone before they trust the file.
+    /// Returns the fingerprint that operators compare by telephone before trusting the file.
     pub(crate) fn fingerprint(&self) -> String {
         fingerprint(self.code, &self.root, &self.sealing)
     }
 
-    /// The request to join: what the federation needs of a member, as a file that a person can read.
+    /// Serialises the member as a join request: TOML, preceded by a comment with the fingerprint.
     pub(crate) fn to_text(&self) -> anyhow::Result<String> {
         let fields = toml::to_string(self).context("failed to serialise member as TOML")?;
         Ok(format!(
@@ -201,19 +205,19 @@ impl PublicMember {
     }
 }
 
-/// The fingerprint that a comment names: ten bytes in groups of four digits.
+/// Extracts a fingerprint (five groups of four hexadecimal digits) from the end of a comment line.
 fn fingerprint_in(comment: &str) -> Option<String> {
     let (_, text) = comment.rsplit_once(": ")?;
     let is_group = |group: &str| group.len() == 4 && group.bytes().all(|byte| byte.is_ascii_hexdigit());
     (text.split(' ').count() == 5 && text.split(' ').all(is_group)).then(|| text.to_owned())
 }
 
-/// The fingerprint of a member as a charter names it.
+/// Returns the fingerprint of a charter member.
 pub(crate) fn fingerprint_of(member: &CharterMember) -> String {
     fingerprint(member.code, &member.root, &hex::encode(member.sealing))
 }
 
-/// First 80 bits of SHA-256 over code and keys, in groups of four characters.
+/// Returns the first 80 bits of the SHA-256 hash of the code and keys, as groups of four hexadecimal digits.
 fn fingerprint(code: MemberCode, root: &RootKey, sealing: &str) -> String {
     let digest = Sha256::digest(format!("vatra member v1 {code} {root} {sealing}"));
     let text = hex::encode(&digest[..10]);

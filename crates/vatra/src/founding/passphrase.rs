@@ -1,5 +1,6 @@
-//! Passphrases of root keys: typed at the terminal, or read from a file that the environment names. Never an argument,
-//! which other users could see.
+//! Input of root key passphrases, from the terminal or from a file named by an environment variable.
+//!
+//! A passphrase is never accepted as an argument, because other users can see arguments in the process list.
 
 use std::path::Path;
 
@@ -9,12 +10,12 @@ use vatra_node::config::read_file;
 
 const CHARS_MIN: usize = 12;
 
-/// The passphrase of a key.
+/// Reads the passphrase of the encrypted key file `key`.
 pub(crate) fn read_existing(key: &Path) -> anyhow::Result<String> {
     read("VATRA_PASSPHRASE_FILE", &format!("Passphrase for {}", key.display()))
 }
 
-/// A passphrase for a key.
+/// Reads a new passphrase of at least `CHARS_MIN` characters. At a terminal, it must be typed twice.
 pub(crate) fn read_new() -> anyhow::Result<String> {
     const VARIABLE: &str = "VATRA_NEW_PASSPHRASE_FILE";
     let passphrase = read(VARIABLE, "New passphrase")?;

@@ -1,5 +1,7 @@
-//! What a member has signed: of one epoch it signs one draft alone. Two that both had enough signatures would split the
-//! federation.
+//! Double-signing protection: a record of the charter epochs that a member has signed.
+//!
+//! A member must sign only one draft of each epoch. If two drafts both collected enough signatures, the federation
+//! would split.
 
 use std::io;
 use std::path::Path;
@@ -11,7 +13,7 @@ use vatra_node::config::read_file;
 
 use super::replace_file;
 
-/// The notes, beside the root key.
+/// Name of the signing log, which is stored next to the root key.
 const SIGNED_FILE: &str = "signed.toml";
 const SIGNED_BYTES_MAX: usize = 1024 * 1024;
 
@@ -22,7 +24,7 @@ struct SigningLog {
     epoch: Vec<SigningRecord>,
 }
 
-/// One epoch, by what it follows and what it says.
+/// Signed epoch, identified by its predecessor's hash and its own hash.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct SigningRecord {
@@ -32,7 +34,12 @@ struct SigningRecord {
     hash: String,
 }
 
-/// Notes that a member signs an epoch; refused if it has signed another one in the same place, unless that is forced.
+/// Records in the key directory `member` that the member is signing `epoch`.
+///
+/// # Errors
+///
+/// Fails if the member has already signed a different draft with the same number and predecessor, unless `is_forced` is
+/// set.
 pub(crate) fn record_signature(member: &Path, epoch: &SignedEpoch, is_forced: bool) -> anyhow::Result<()> {
     let path = member.join(SIGNED_FILE);
     let file_name = || path.display().to_string();
@@ -51,7 +58,8 @@ pub(crate) fn record_signature(member: &Path, epoch: &SignedEpoch, is_forced: bo
     if signed.epoch.contains(&record) {
         return Ok(());
     }
-    // A federation has one first epoch; what follows another epoch has its name from there.
+    // First epochs have no predecessor, so they conflict only if the federation name matches. Later epochs are tied to
+    // their federation by the predecessor's hash.
     let conflicts = |earlier: &SigningRecord| {
         let is_first = draft.epoch == 1 && earlier.federation == record.federation;
         earlier.number == record.number && earlier.previous == record.previous && (is_first || draft.epoch > 1)

@@ -218,14 +218,14 @@ fn peer_edits_preserve_rest_of_config() {
     assert_eq!(config.peers.len(), 2);
     assert!(!config.peers[1].dial);
 
-    // Given again it is the same peer, at another address.
+    // Adding the same certificate again updates the existing peer.
     let moved = PeerAddition { address: "node.example.org:4100".parse().unwrap(), dial: true, ..peer };
     add_peer(&first.dir, moved).unwrap();
     let changed = fs::read_to_string(first.dir.join("node.toml")).unwrap();
     let line = |address: &str, dial: bool| format!("address = \"{address}\"\ndial = {dial}\n");
     assert_eq!(changed, after.replace(&line(&last.mesh.to_string(), false), &line("node.example.org:4100", true)));
 
-    // Another operator comes back to where the node was; in the end the file is what it was in the beginning.
+    // Reverting the address and removing the peer restores the original file.
     set_peer(&first.dir, theirs.certificate.certificate().key, &last.mesh.into(), false).unwrap();
     assert_eq!(fs::read_to_string(first.dir.join("node.toml")).unwrap(), after);
     remove_peer(&first.dir, theirs.certificate.certificate()).unwrap();

@@ -1,4 +1,4 @@
-//! A server of one answer per connection, so that each answer can be given, and broken, on purpose.
+//! Minimal HTTP server that serves one scripted response per connection and can truncate it on purpose.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -7,7 +7,7 @@ use std::thread;
 
 use serde_json::Value;
 
-/// One request as it came.
+/// Request received by the server.
 #[derive(Clone, Debug)]
 pub(crate) struct Request {
     pub(crate) method: String,
@@ -17,13 +17,13 @@ pub(crate) struct Request {
 }
 
 impl Request {
-    /// A header by its lower-case name.
+    /// Returns the value of a header, given its lower-case name.
     pub(crate) fn header(&self, name: &str) -> Option<&str> {
         self.headers.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str())
     }
 }
 
-/// What to answer.
+/// Scripted HTTP response.
 pub(crate) struct FakeResponse {
     status: u16,
     content_type: &'static str,
@@ -40,20 +40,20 @@ impl FakeResponse {
         FakeResponse { status, content_type: "text/plain", body, is_truncated: false }
     }
 
-    /// An answer whose connection breaks after these bytes.
+    /// Returns a response whose connection closes after `body`, before the declared length is reached.
     pub(crate) fn truncated(body: &str) -> FakeResponse {
         FakeResponse { status: 200, content_type: "text/plain", body: body.to_owned(), is_truncated: true }
     }
 }
 
-/// A node as far as its clients can tell. Its thread ends with the test process.
+/// Fake node API that records requests. Its thread runs until the test process exits.
 pub(crate) struct FakeNode {
     url: String,
     requests: Arc<Mutex<Vec<Request>>>,
 }
 
 impl FakeNode {
-    /// Serves on a free port of loopback.
+    /// Starts serving on a free loopback port, calling `respond` for each request.
     pub(crate) fn start(respond: impl Fn(&Request) -> FakeResponse + Send + 'static) -> FakeNode {
         let listener = TcpListener::bind("127.0.0.1:0").expect("failed to bind a loopback port");
         let url = format!("http://{}", listener.local_addr().expect("listener is bound"));
@@ -74,7 +74,7 @@ impl FakeNode {
         &self.url
     }
 
-    /// Requests so far.
+    /// Returns the requests received so far.
     pub(crate) fn requests(&self) -> Vec<Request> {
         self.requests.lock().expect("mutex poisoned").clone()
     }
@@ -104,7 +104,7 @@ fn read_request(stream: &TcpStream) -> Option<Request> {
     Some(request)
 }
 
-/// A client that went away is no failure of this server.
+/// Writes a response, ignoring errors because the client may already have disconnected.
 fn write_response(mut stream: TcpStream, response: &FakeResponse) {
     let content_length = response.body.len() + usize::from(response.is_truncated);
     let head = format!(

@@ -1,4 +1,4 @@
-//! The commands that talk to a node, against a small server that answers as the API promises.
+//! Tests of the client commands against a fake API server.
 
 mod fake_node;
 
@@ -26,7 +26,7 @@ fn stderr(output: &Output) -> String {
 const PUBLISH: [&str; 7] =
     ["alert", "publish", "--kind=outage", "--title=Grid", "--severity=severe", "--sector=energy,water", "--tlp=green"];
 
-/// Answers a bulk request: lines whose title is `bad` are refused, `old` ones were there.
+/// Responds to a bulk request. Lines titled `bad` are rejected, and lines titled `old` already exist.
 fn bulk(body: &[u8]) -> FakeResponse {
     let mut lines = String::new();
     for (index, line) in body.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()).enumerate() {

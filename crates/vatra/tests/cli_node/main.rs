@@ -1,4 +1,4 @@
-//! A node as its operator has it: the real binary, running and stopped, well and damaged.
+//! Operator workflows against the real binary, with running, stopped and corrupt nodes.
 
 mod tls;
 
@@ -33,14 +33,14 @@ fn succeed(home: &Path, line: &str) -> String {
     stdout(&output)
 }
 
-/// The error of a command that must be refused.
+/// Runs a command that must exit with code 1 and returns its standard error.
 fn fail(home: &Path, line: &str) -> String {
     let output = vatra(home, line);
     assert_eq!(output.status.code(), Some(1), "{line}: {}{}", stdout(&output), stderr(&output));
     stderr(&output)
 }
 
-/// A lab of two members on free ports, who list each other.
+/// Creates a lab of two members, peered with each other, on free ports.
 fn lab(home: &Path) {
     let is_free =
         |port: u16| UdpSocket::bind(("127.0.0.1", port)).is_ok() && TcpListener::bind(("127.0.0.1", port + 1)).is_ok();
@@ -49,7 +49,7 @@ fn lab(home: &Path) {
     succeed(home, &format!("lab new --members UA,LT --topology line --dir lab --base-port {port}"));
 }
 
-/// A running node; it is stopped in good order.
+/// Node process that is shut down gracefully when dropped.
 struct RunningNode {
     process: Child,
 }
@@ -105,7 +105,7 @@ fn bundle_status_and_doctor_report_consistent_results() {
     let node = RunningNode::start(home);
     succeed(home, PUBLISH);
 
-    // A bundle that is far too large: the node refuses it by its length.
+    // The node rejects an oversized bundle based on its declared length.
     fs::write(home.join("large.bundle"), vec![0; 24 << 20]).unwrap();
     let error = fail(home, "bundle import large.bundle --dir lab/ua-1");
     assert!(error.contains("limits.bundle_mib") && error.contains("--since"), "{error}");
@@ -113,7 +113,7 @@ fn bundle_status_and_doctor_report_consistent_results() {
     succeed(home, "bundle export good.bundle --dir lab/ua-1");
     assert!(succeed(home, "bundle import good.bundle --dir lab/ua-1").contains("0 rejected"));
 
-    // A receipt replaces nothing unasked, and the bundle never.
+    // A receipt overwrites another file only with `--force`, and never overwrites the bundle.
     let good = fs::read(home.join("good.bundle")).unwrap();
     fs::write(home.join("note"), "a list of telephone numbers").unwrap();
     std::os::unix::fs::symlink("good.bundle", home.join("link")).unwrap();
@@ -134,7 +134,7 @@ fn bundle_status_and_doctor_report_consistent_results() {
     assert_eq!(fs::read(home.join("note")).unwrap(), b"a list of telephone numbers");
     succeed(home, "bundle import good.bundle --dir lab/ua-1 --force --receipt note");
     assert!(succeed(home, "bundle inspect note").starts_with("receipt"));
-    // A frontier file is called so, and --json shows what it says.
+    // A frontier file is identified as such, and `--json` prints its contents.
     let frontier = vatra(home, "bundle frontier --dir lab/ua-1");
     fs::write(home.join("ua.frontier"), &frontier.stdout).unwrap();
     let report: Value = serde_json::from_str(&succeed(home, "bundle frontier --json --dir lab/ua-1")).unwrap();
@@ -147,16 +147,16 @@ fn bundle_status_and_doctor_report_consistent_results() {
     let error = fail(home, "bundle import /dev/null --dir lab/ua-1");
     assert!(error.contains("/dev/null is not a regular file"), "{error}");
     let error = fail(home, "bundle export all.bundle --since /dev/null --dir lab/ua-1");
-    assert!(error.contains("--since /dev/null: this is no receipt or frontier file"), "{error}");
+    assert!(error.contains("--since /dev/null: the file is not a receipt or frontier file"), "{error}");
     assert!(!home.join("all.bundle").exists());
 
     let stopped = vatra(home, "doctor --stopped --dir lab/ua-1");
     let report = stdout(&stopped);
     assert_eq!(stopped.status.code(), Some(1), "{report}");
-    assert!(report.contains("UA, running:") && report.contains("leave out --stopped"), "{report}");
+    assert!(report.contains("UA, running:") && report.contains("omit --stopped"), "{report}");
     assert!(!report.contains("CRITICAL"), "{report}");
 
-    // A drill is no trouble; both commands say so, and the status still shows it.
+    // A drill does not make the node unhealthy, but both commands show it.
     succeed(home, "link cut all --for 600s --reason practice --dir lab/ua-1");
     let (status, doctor) = (succeed(home, "status --dir lab/ua-1"), succeed(home, "doctor --dir lab/ua-1"));
     assert!(status.starts_with("HEALTHY") && status.contains("practice"), "{status}");
@@ -170,14 +170,14 @@ fn node_is_not_healthy_while_starting_or_stopped() {
     let home = home.path();
     lab(home);
     let node = RunningNode::start(home);
-    // The other node of the lab does not run.
+    // The lab's other node is not running, so this node never gets a link.
     assert!(succeed(home, "status --dir lab/ua-1").starts_with("STARTING"));
     let doctor = vatra(home, "doctor --dir lab/ua-1");
     assert_eq!(doctor.status.code(), Some(1));
     assert!(stdout(&doctor).starts_with("STARTING"), "{}", stdout(&doctor));
     succeed(home, PUBLISH);
 
-    // However late doctor looks while the node stops, it finds it stopped.
+    // At any point during shutdown, doctor must report the node as unhealthy without reporting a store problem.
     let _ = Command::new("kill").args(["-TERM", &node.process.id().to_string()]).status();
     let stopped = vatra(home, "doctor --json --dir lab/ua-1");
     let diagnosis: Value = serde_json::from_str(&stdout(&stopped)).unwrap();
@@ -191,7 +191,7 @@ fn node_is_not_healthy_while_starting_or_stopped() {
     assert!(on_purpose.starts_with("STOPPED") && !on_purpose.contains("CRITICAL"), "{on_purpose}");
 }
 
-/// Managers of services end a process that hangs by an abort; the next one must know, and the first one must end.
+/// Service managers abort a hung process. The node must then exit and leave a marker for its next start.
 #[test]
 fn sigabrt_leaves_crash_marker_and_sigkill_does_not() {
     use std::os::unix::process::ExitStatusExt;
@@ -218,7 +218,7 @@ fn corrupt_store_fails_backup_and_restore() {
     assert!(!home.join("good/store/LOCK").exists() && !home.join("good/store/ballast").exists());
     assert!(succeed(home, "node restore --dir lab/ua-1 --from good").contains("2 entries"));
 
-    // An incarnation that was opened has one name in the log, the status and doctor.
+    // The log, the status and doctor all show the same ID for the new incarnation.
     let node = RunningNode::start(home);
     let status: Value = serde_json::from_str(&succeed(home, "status --json --dir lab/ua-1")).unwrap();
     let incarnation = status["incarnation"].as_str().unwrap().to_owned();
@@ -226,11 +226,11 @@ fn corrupt_store_fails_backup_and_restore() {
     node.stop();
     let log = fs::read_to_string(home.join("log")).unwrap();
     assert!(doctor.contains(&incarnation), "{incarnation} in {doctor}");
-    assert!(log.lines().any(|line| line.contains("a new incarnation") && line.contains(&incarnation)), "{log}");
+    assert!(log.lines().any(|line| line.contains("opened new incarnation") && line.contains(&incarnation)), "{log}");
 
     let data = home.join("lab/ua-1/store/store.redb");
     let mut bytes = fs::read(&data).unwrap();
-    // The roots stay as they were, so that the engine opens the file and only then meets what it cannot believe.
+    // Keep the header intact, so that the engine opens the file before it encounters the corruption.
     bytes[320..].fill(0xff);
     fs::write(&data, bytes).unwrap();
     let error = fail(home, "node backup --dir lab/ua-1 --to bad");
@@ -238,7 +238,7 @@ fn corrupt_store_fails_backup_and_restore() {
     assert!(!error.contains("panicked"), "{error}");
     assert!(!home.join("bad").exists());
 
-    // One that was copied by hand, or damaged where it lay.
+    // Simulate a backup that was copied manually or corrupted at rest.
     fs::create_dir_all(home.join("copied")).unwrap();
     for name in ["FORMAT", "store.redb"] {
         fs::copy(home.join("lab/ua-1/store").join(name), home.join("copied").join(name)).unwrap();
@@ -249,7 +249,7 @@ fn corrupt_store_fails_backup_and_restore() {
     for command in ["fsck", "doctor"] {
         let output = vatra(home, &format!("{command} --dir lab/ua-1"));
         let printed = format!("{}{}", stdout(&output), stderr(&output));
-        assert!(!printed.contains("panicked") && printed.contains("could not be opened"), "{command}: {printed}");
+        assert!(!printed.contains("panicked") && printed.contains("failed to open store"), "{command}: {printed}");
     }
 }
 
@@ -269,7 +269,7 @@ fn clone_rejects_source_mesh_address() {
     assert!(!home.join("two").exists());
 }
 
-/// Files and directories at and below a place that another user than this one owns.
+/// Returns the paths at or below `path` whose owner or group is not `user`.
 fn paths_not_owned_by(path: &Path, user: u32) -> Vec<PathBuf> {
     let metadata = fs::symlink_metadata(path).expect("path exists");
     let mut found = Vec::new();
@@ -289,7 +289,7 @@ fn paths_not_owned_by(path: &Path, user: u32) -> Vec<PathBuf> {
 
 #[test]
 fn commands_run_as_root_preserve_ownership() {
-    /// Whoever a service runs as: anybody but root.
+    /// Unprivileged user ID that stands in for the service account.
     const USER: u32 = 65_534;
     if !rustix::process::geteuid().is_root() {
         eprintln!("skipped: this test requires root");
@@ -304,7 +304,7 @@ fn commands_run_as_root_preserve_ownership() {
         Vec::<PathBuf>::new(),
         "new node files must inherit the owner of the parent directory"
     );
-    // The node makes its store as the user that it runs as.
+    // The node creates its store as the user that runs it, which is root here.
     RunningNode::start(home).stop();
     chown_all(&home.join("lab"), USER);
 
@@ -366,19 +366,19 @@ fn lost_store_is_distinguished_from_new_node() {
     lab(home);
     assert!(succeed(home, "doctor --stopped --dir lab/ua-1").contains("store-new"));
     RunningNode::start(home).stop();
-    // First the directory is gone, then there is only a place to mount it.
+    // Check a missing directory first, then an empty mount point.
     fs::remove_dir_all(home.join("lab/ua-1/store")).unwrap();
     for _ in 0..2 {
         let output = vatra(home, "doctor --dir lab/ua-1");
         let report = stdout(&output).replace("\n         ", " ");
         assert_eq!(output.status.code(), Some(1), "{report}");
         assert!(report.starts_with("UNHEALTHY") && report.contains("CRITICAL store-lost"), "{report}");
-        assert!(report.contains("mount the disk") && report.contains("vatra node restore"), "{report}");
+        assert!(report.contains("mount the store's disk") && report.contains("vatra node restore"), "{report}");
         let _ = fs::create_dir(home.join("lab/ua-1/store"));
     }
     RunningNode::start(home).stop();
-    let report = succeed(home, "doctor --stopped --dir lab/ua-1");
-    assert!(report.contains("it was lost or removed") && !report.contains("store-lost"), "{report}");
+    let report = succeed(home, "doctor --stopped --dir lab/ua-1").replace("\n         ", " ");
+    assert!(report.contains("store was lost or deleted") && !report.contains("store-lost"), "{report}");
 }
 
 #[test]
@@ -406,11 +406,11 @@ fn revoked_node_reports_revocation_and_remedy() {
     fs::copy(home.join("charter-2.vatra"), home.join("lab/lt-1/charter.vatra")).unwrap();
     let lt = RunningNode::start_in(home, "lab/lt-1");
     let error = fail(home, "bundle import ua.bundle --dir lab/lt-1");
-    assert!(error.contains("is revoked") && !error.contains("joined lately"), "{error}");
+    assert!(error.contains("is revoked") && !error.contains("joined recently"), "{error}");
     succeed(home, "bundle export lt.bundle --dir lab/lt-1");
     lt.stop();
 
-    // A bundle brings the charter to a node that nobody links with any more.
+    // Peers no longer link with the revoked node, so deliver the new charter in a bundle.
     succeed(home, "bundle import lt.bundle --dir lab/ua-1");
     assert_eq!(assert_reports_revocation(PUBLISH), Some(1));
     assert_eq!(assert_reports_revocation("doctor --dir lab/ua-1"), Some(1));
@@ -420,7 +420,7 @@ fn revoked_node_reports_revocation_and_remedy() {
     for command in ["doctor", "node check", "node run"] {
         assert_eq!(assert_reports_revocation(&format!("{command} --dir lab/ua-1")), Some(1), "{command}");
     }
-    // The same with the newer charter beside the configuration.
+    // The result is the same when the new charter is in the node directory.
     fs::copy(home.join("charter-2.vatra"), home.join("lab/ua-1/charter.vatra")).unwrap();
     for command in ["doctor", "node check", "node run"] {
         assert_eq!(assert_reports_revocation(&format!("{command} --dir lab/ua-1")), Some(1), "{command}");

@@ -1,4 +1,4 @@
-//! A desk in another building: the API over TLS, with the site's own certificates.
+//! Remote access to the API over mutual TLS, with certificates from the site's own CA.
 
 use std::fs;
 use std::net::TcpListener;
@@ -13,7 +13,7 @@ fn assert_unreachable(home: &Path, line: &str) {
     assert_eq!(output.status.code(), Some(4), "{}", stderr(&output));
 }
 
-/// The authority of a site.
+/// Test certificate authority.
 struct Authority {
     certificate: Certificate,
     key: KeyPair,
@@ -27,7 +27,7 @@ impl Authority {
         Authority { certificate: params.self_signed(&key).expect("failed to sign certificate"), key }
     }
 
-    /// Writes `NAME.pem` and `NAME.key` for a host, and both together as `NAME.both`.
+    /// Issues a certificate for `localhost`. Writes `NAME.pem`, `NAME.key`, and both concatenated as `NAME.both`.
     fn issue(&self, home: &Path, name: &str) {
         let key = KeyPair::generate().expect("failed to generate key");
         let params = CertificateParams::new(vec!["localhost".to_owned()]).expect("valid host name");
@@ -75,29 +75,29 @@ fn remote_client_uses_mutual_tls_across_certificate_renewals() {
         let error = fail(home, &command(options));
         assert!(error.contains(expected) && !error.contains(token.trim()), "{options}: {error}");
     }
-    // The two schemes, mistaken for each other.
+    // Use the wrong scheme on each of the two ports.
     let error = fail(home, &command("").replace("https", "http"));
-    assert!(error.contains("this port speaks TLS: ask it with https://"), "{error}");
+    assert!(error.contains("this port requires TLS: use https://"), "{error}");
     let plain = fs::read_to_string(&file).unwrap();
     let plain = plain.split("[api]\nlisten = \"127.0.0.1:").nth(1).and_then(|rest| rest.split('"').next()).unwrap();
     let error = fail(home, &command("--ca ca.pem").replace(&port.to_string(), plain));
     assert!(error.contains("this port does not use TLS; connect with http://"), "{error}");
 
-    // A renewal, by another authority.
+    // Renew the node's certificate with another CA.
     other_ca.issue(home, "node");
     succeed(home, "node reload --dir lab/ua-1");
     succeed(home, &command("--ca stranger.pem --cert desk.both"));
     fail(home, &command("--ca ca.pem --cert desk.both"));
-    // A renewal that is half done changes nothing for those who are served, nor for anything else, and is told.
+    // A half-finished renewal is reported, but affects neither existing clients nor other reloads.
     fs::copy(home.join("desk.key"), home.join("node.key")).unwrap();
     succeed(home, "node reload --dir lab/ua-1");
     succeed(home, "token add --name siem --role subscriber --dir lab/ua-1");
     succeed(home, "token remove siem --dir lab/ua-1");
     succeed(home, &command("--ca stranger.pem --cert desk.both"));
-    assert!(fail(home, "node check --dir lab/ua-1").contains("the key belongs to another certificate"));
+    assert!(fail(home, "node check --dir lab/ua-1").contains("private key does not match the certificate"));
     assert!(stdout(&vatra(home, "doctor --dir lab/ua-1")).contains("api-certificate"));
     node.stop();
-    // Not even a start needs a certificate; once it is right, others are served again.
+    // The node starts even with an invalid certificate, and serves TLS again once the certificate is fixed.
     let node = RunningNode::start(home);
     assert_unreachable(home, &command("--ca stranger.pem --cert desk.both"));
     other_ca.issue(home, "node");

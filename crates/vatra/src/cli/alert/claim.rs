@@ -1,4 +1,4 @@
-//! `vatra alert claim` and `release`: who of a site has an alert.
+//! `vatra alert claim` and `vatra alert release`: assignment of an alert to one operator of a site.
 
 use clap::Args;
 use serde_json::{Value, json};
@@ -12,19 +12,19 @@ use crate::cli::target::Target;
 
 #[derive(Debug, Args)]
 pub(crate) struct ClaimArgs {
-    /// Id of the alert; its first 8 digits or its code will do.
+    /// Alert ID, its first 8 or more digits, or the alert's reference code.
     id: RecordPrefix,
-    /// Who takes it; the name of the token unless it is given.
+    /// Name of the assignee (default: the name of the API token).
     #[arg(long, value_name = "NAME")]
     by: Option<String>,
-    /// Take it over from whoever has it now.
+    /// Reassign the alert even if another operator has claimed it.
     #[arg(long)]
     take_over: bool,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct ReleaseArgs {
-    /// Id of the alert; its first 8 digits or its code will do.
+    /// Alert ID, its first 8 or more digits, or the alert's reference code.
     id: RecordPrefix,
 }
 
@@ -34,6 +34,7 @@ pub(super) fn claim(args: &ClaimArgs, target: &Target, out: &mut Printer) -> any
     let mut body = serde_json::Map::new();
     body.extend(args.by.as_ref().map(|by| ("by".to_owned(), json!(by))));
     if args.take_over {
+        // A takeover must name the token of the claim that it replaces.
         let alert = api.get(&format!("/api/v1/alerts/{id}"))?;
         body.extend(alert.pointer("/claim/token").map(|token| ("takes_over".to_owned(), token.clone())));
     }

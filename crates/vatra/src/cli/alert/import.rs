@@ -1,7 +1,7 @@
-//! `vatra alert import`: a file of alerts, in any format that is known, sent in batches.
+//! `vatra alert import`: converts a file in any supported format to alerts and sends them in batches.
 //!
-//! Every alert carries an external id, so that a later import brings what the source changed and nothing else; a
-//! half-broken file gives its good part, and its bad part by number on standard error.
+//! Every alert carries an external ID, so importing the file again applies only the source's changes. If some items are
+//! invalid, the valid items are imported and the others are reported by position on standard error.
 
 mod batch;
 mod source;
@@ -32,48 +32,48 @@ use crate::cli::input;
 use crate::cli::print::{self, Printer};
 use crate::cli::target::Target;
 
-/// Items that were refused for their label of which it is looked up whether an earlier state is in force.
+/// Maximum number of items rejected for their TLP label that are checked for an earlier, still active alert.
 const RESTRICTED_MAX: usize = 1000;
-/// How often the progress bar moves when nothing happens.
+/// Interval at which the progress bar is redrawn while idle.
 const TICK: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Args)]
 pub(crate) struct ImportArgs {
-    /// The file, or `-` for standard input; with --watch a file or a directory.
+    /// File to import, or `-` for standard input. With --watch, a file or a directory.
     file: PathBuf,
-    /// Format of the file; by default it is detected.
+    /// Input format (default: detected automatically).
     #[arg(long, value_name = "ndjson|kev|misp|stix|csaf")]
     format: Option<Format>,
-    /// Label of what carries none; without it the unlabelled is refused.
+    /// TLP label for items that have none. Without this option, such items are rejected.
     #[arg(long, value_parser = enum_parser(Tlp::ALL, Tlp::as_str))]
     unlabelled_tlp: Option<Tlp>,
-    /// Label in place of a stricter one; it discloses more, so the source must have agreed.
+    /// TLP label to use instead of a stricter one. This widens disclosure, so get the source's consent first.
     #[arg(long, value_parser = enum_parser(Tlp::ALL, Tlp::as_str))]
     relabel_tlp: Option<Tlp>,
-    /// Sectors of what names none.
+    /// Sectors for items that specify none (comma-separated).
     #[arg(long = "sector", value_name = "SECTOR", value_delimiter = ',',
           value_parser = enum_parser(Sector::ALL, Sector::as_str))]
     sectors: Vec<Sector>,
-    /// Urgency lane of what names none.
+    /// Priority class for items that specify none.
     #[arg(long)]
     class: Option<Class>,
-    /// Members that may edit the alerts; by default their owner alone.
+    /// Members allowed to edit the alerts (comma-separated; default: only the owner).
     #[arg(long = "writer", value_name = "MEMBER", value_delimiter = ',')]
     writers: Vec<MemberCode>,
     #[command(flatten)]
     to: To,
-    /// Read and check the file without sending anything.
+    /// Validate the file without sending anything.
     #[arg(long)]
     dry_run: bool,
-    /// Stay, and import the file, or each file of the directory, again whenever it changes.
+    /// Keep running, and import the file (or each file in the directory) whenever it changes.
     #[arg(long, conflicts_with = "dry_run")]
     watch: bool,
-    /// With --watch: how often to look.
+    /// Polling interval for --watch, such as 5s or 10m.
     #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = humantime::parse_duration)]
     every: Duration,
 }
 
-/// Imports a file, or files whenever they change.
+/// Imports a file once or, with `--watch`, whenever it changes.
 pub(crate) fn run(args: &ImportArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     if args.watch {
         return watch::run(args, target, out);
@@ -87,7 +87,10 @@ pub(crate) fn run(args: &ImportArgs, target: &Target, out: &mut Printer) -> anyh
     Ok(tally.exit())
 }
 
-/// Imports one file; what came of it also when the node stopped answering in the middle.
+/// Imports one file.
+///
+/// Returns the tally together with the result of sending, so that the counts are available even if the node fails
+/// midway.
 fn import_file(args: &ImportArgs, file: &Path, api: Option<&Api>) -> anyhow::Result<(Tally, anyhow::Result<()>)> {
     let bytes = input::read_bounded(file, INPUT_BYTES_MAX as u64)?;
     let head = bytes.get(..DETECT_HEAD_BYTES).unwrap_or(&bytes);
@@ -112,7 +115,9 @@ fn import_file(args: &ImportArgs, file: &Path, api: Option<&Api>) -> anyhow::Res
     Ok((tally, sent))
 }
 
-/// Sends the items in batches; `api` is absent in a dry run, where every good item counts as new.
+/// Sends all items in batches, then applies the source's withdrawals.
+///
+/// `api` is `None` in a dry run, where every valid item counts as new.
 fn send_all(importer: &mut Importer<'_>, api: Option<&Api>, tally: &mut Tally) -> anyhow::Result<()> {
     let mut batch = Batch::default();
     let (mut withdrawn, mut restricted) = (Vec::new(), Vec::new());
@@ -140,6 +145,7 @@ fn send_all(importer: &mut Importer<'_>, api: Option<&Api>, tally: &mut Tally) -
             }
         }
     }
+    // Flush before applying withdrawals: a withdrawal may refer to an alert in the last batch.
     flush(&mut batch, api, tally)?;
     let Some(api) = api else { return Ok(()) };
     if withdrawn.is_empty() && restricted.is_empty() && importer.catalogue().is_none() {
@@ -167,7 +173,9 @@ fn flush(batch: &mut Batch, api: Option<&Api>, tally: &mut Tally) -> anyhow::Res
     if batch.len() == 0 { Ok(()) } else { batch.send(api, |item, outcome| tally.record(item, outcome)) }
 }
 
-/// A bar on a terminal, hidden elsewhere; only a shown bar needs to know how many items there are.
+/// Returns a progress bar, which is hidden unless standard error is a terminal.
+///
+/// `count` requires an extra pass over the input, so it is called only for a visible bar.
 fn progress_bar(count: impl FnOnce() -> usize) -> ProgressBar {
     if !print::stderr_is_terminal() {
         return ProgressBar::with_draw_target(None, ProgressDrawTarget::hidden());

@@ -1,4 +1,4 @@
-//! `vatra alert indicators`: all that an alert says to look for, for people and for programs.
+//! `vatra alert indicators`: lists all indicators of an alert as a table, CSV or JSON.
 
 use clap::Args;
 use serde_json::{Value, json};
@@ -9,21 +9,21 @@ use crate::cli::exit::{Exit, usage};
 use crate::cli::print::{self, Printer};
 use crate::cli::target::Target;
 
-/// Indicators that one request asks for.
+/// Number of indicators requested per page.
 const PAGE_ITEMS: usize = 1000;
-/// What each indicator may say, in the order of the columns.
+/// Indicator fields, in CSV column order.
 const COLUMNS: [&str; 7] = ["iid", "type", "value", "pattern", "valid_from", "valid_until", "to_ids"];
 
 #[derive(Debug, Args)]
 pub(crate) struct IndicatorsArgs {
-    /// Id of the alert; its first 8 digits or its code will do.
+    /// Alert ID, its first 8 or more digits, or the alert's reference code.
     id: RecordPrefix,
-    /// Write a table for spreadsheets. An apostrophe stands before what a spreadsheet would take for a formula.
+    /// Print CSV. Values that a spreadsheet would evaluate as a formula are prefixed with an apostrophe.
     #[arg(long)]
     csv: bool,
 }
 
-/// Prints all indicators of an alert. Exit 3 if some have not arrived at the node yet.
+/// Prints all indicators of an alert. Returns `Exit::Partial` (exit code 3) if some have not yet reached the node.
 pub(crate) fn run(args: &IndicatorsArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     if args.csv && out.is_json() {
         return Err(usage("--csv cannot be used with --json"));
@@ -53,7 +53,7 @@ pub(crate) fn run(args: &IndicatorsArgs, target: &Target, out: &mut Printer) -> 
     Ok(Exit::Success)
 }
 
-/// The indicators, how many there are, and how many of them are missing.
+/// Fetches all pages. Returns the indicators, the alert's total, and the number that the node has not yet received.
 fn fetch_all(id: RecordId, api: &Api) -> anyhow::Result<(Vec<Value>, u64, u64)> {
     let (mut items, mut next) = (Vec::new(), None);
     loop {
@@ -63,7 +63,7 @@ fn fetch_all(id: RecordId, api: &Api) -> anyhow::Result<(Vec<Value>, u64, u64)> 
             return Err(api.unexpected("list has no `items` field".to_owned()).into());
         };
         items.extend(page_items);
-        // Each goes on behind the one before, or this would never end.
+        // Stop if the cursor does not advance, which would otherwise loop forever.
         let has_advanced = next_page(&page) != next;
         next = next_page(&page);
         if next.is_none() || !has_advanced {
@@ -81,7 +81,7 @@ fn plain(value: &Value) -> String {
     }
 }
 
-/// A cell of a table by RFC 4180. What others sent must not run in a spreadsheet.
+/// Formats a CSV cell (RFC 4180), escaping formulas because indicator values are untrusted.
 fn csv_cell(value: &Value) -> String {
     let mut text = plain(value);
     if text.starts_with(['=', '+', '-', '@', '\t', '\r']) {

@@ -1,4 +1,4 @@
-//! `vatra alert publish` and `vatra alert update`.
+//! `vatra alert publish`, `update` and `readdress`.
 
 use std::path::PathBuf;
 
@@ -18,16 +18,16 @@ use crate::cli::print::{self, Printer};
 use crate::cli::status::{list, text};
 use crate::cli::target::Target;
 
-/// The fields that every alert has.
+/// Required alert fields, each with the option that sets it.
 const REQUIRED: [(&str, &str); 5] =
     [("kind", "--kind"), ("title", "--title"), ("severity", "--severity"), ("sectors", "--sector"), ("tlp", "--tlp")];
 
 #[derive(Debug, Args)]
 pub(crate) struct PublishArgs {
-    /// Take the alert from a JSON file, or from standard input with `-`; options override its fields.
+    /// Read the alert from a JSON file, or from standard input with `-`. Options override its fields.
     #[arg(long, value_name = "FILE|-")]
     file: Option<PathBuf>,
-    /// Repeating a call with the same key publishes once; by default a new random key.
+    /// Key that makes retries safe: requests with the same key publish only once (default: random).
     #[arg(long, value_name = "KEY")]
     idempotency_key: Option<String>,
     #[command(flatten)]
@@ -36,47 +36,47 @@ pub(crate) struct PublishArgs {
     creation: CreationFields,
     #[command(flatten)]
     to: To,
-    /// Publish nothing; say who would be able to read it.
+    /// Show who could read the alert, without publishing it.
     #[arg(long)]
     dry_run: bool,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct ReaddressArgs {
-    /// Id of the alert; its first 8 digits or its code will do.
+    /// Alert ID, its first 8 or more digits, or the alert's reference code.
     id: RecordPrefix,
-    /// All who read it from now on: codes, @GROUP or @all; @federation publishes it unsealed.
+    /// Complete new list of recipients: member codes, @GROUP or @all. Use @federation to publish unsealed.
     #[arg(long, required = true, value_name = "MEMBER", value_delimiter = ',')]
     to: Vec<String>,
-    /// Its label from now on.
+    /// New TLP label.
     #[arg(long, value_parser = enum_parser(Tlp::ALL, Tlp::as_str))]
     tlp: Option<Tlp>,
-    /// Why; only the new readers are told.
+    /// Reason for the change, visible only to the new audience.
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct UpdateArgs {
-    /// Id of the alert; its first 8 digits or its code will do.
+    /// Alert ID, its first 8 or more digits, or the alert's reference code.
     id: RecordPrefix,
-    /// Take the changed fields from a JSON file, or from standard input with `-`.
+    /// Read the changed fields from a JSON file, or from standard input with `-`.
     #[arg(long, value_name = "FILE|-")]
     file: Option<PathBuf>,
-    /// Clear a field.
+    /// Fields to clear (comma-separated).
     #[arg(long, value_name = "FIELD", value_delimiter = ',')]
     clear: Vec<String>,
-    /// Add one element to a list field, as countries=UA; a VALUE that starts with { is JSON.
+    /// Add an element to a list field, such as countries=UA. A VALUE that starts with { is parsed as JSON.
     #[arg(long, value_name = "FIELD=VALUE", value_parser = input::pair)]
     add: Vec<(String, Value)>,
-    /// Remove one element from a list field by its key: its value, or its id, URL or number.
+    /// Remove an element from a list field. KEY is the element's value, ID, URL or number.
     #[arg(long, value_name = "FIELD=KEY", value_parser = input::field_key)]
     remove: Vec<(String, String)>,
     #[command(flatten)]
     fields: AlertFields,
 }
 
-/// Publishes one alert.
+/// Publishes an alert, or previews its audience with `--dry-run`.
 pub(crate) fn publish(args: &PublishArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let mut alert = read_base(args.file.as_ref())?;
     alert.extend(args.fields.to_json()?);
@@ -95,6 +95,7 @@ pub(crate) fn publish(args: &PublishArgs, target: &Target, out: &mut Printer) ->
     let headers = [("idempotency-key", key.as_str())];
     let sent = target.connect()?.send(Method::POST, "/api/v1/alerts", Some(&Value::Object(alert)), &headers);
     let response = sent.inspect_err(|error| {
+        // The node may have committed the alert before the connection failed, so a retry needs the same key.
         if matches!(error, ApiError::Unreachable { .. }) {
             print::note(&format!("to retry without publishing twice, add --idempotency-key {key}"));
         }
@@ -106,7 +107,7 @@ pub(crate) fn publish(args: &PublishArgs, target: &Target, out: &mut Printer) ->
     Ok(Exit::Success)
 }
 
-/// Changes fields of an alert.
+/// Updates fields of an alert.
 pub(crate) fn update(args: &UpdateArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let mut fields = read_base(args.file.as_ref())?;
     fields.extend(args.fields.to_json()?);
@@ -118,7 +119,7 @@ pub(crate) fn update(args: &UpdateArgs, target: &Target, out: &mut Printer) -> a
     Ok(Exit::Success)
 }
 
-/// Gives an alert to other readers.
+/// Replaces an alert with a new alert for a different audience.
 pub(crate) fn readdress(args: &ReaddressArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let api = target.connect()?;
     let id = api.alert_id(args.id)?;

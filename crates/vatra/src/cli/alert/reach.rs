@@ -1,4 +1,4 @@
-//! `vatra alert reach`: who has an alert, who cannot have it, and since when they are out of reach.
+//! `vatra alert reach`: delivery state of an alert and reachability of each node.
 
 use clap::Args;
 use serde_json::Value;
@@ -11,11 +11,11 @@ use crate::cli::target::Target;
 
 #[derive(Debug, Args)]
 pub(crate) struct ReachArgs {
-    /// Id of the alert; its first 8 digits or its code will do.
+    /// Alert ID, its first 8 or more digits, or the alert's reference code.
     id: RecordPrefix,
 }
 
-/// Shows which members and nodes hold an alert.
+/// Prints which members and nodes have received an alert.
 pub(crate) fn reach(args: &ReachArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let api = target.connect()?;
     let response = api.get(&format!("/api/v1/alerts/{}/reach", api.alert_id(args.id)?))?;
@@ -39,7 +39,7 @@ pub(crate) fn reach(args: &ReachArgs, target: &Target, out: &mut Printer) -> any
     Ok(Exit::Success)
 }
 
-/// A row for each node of a member.
+/// Returns one table row for each node of a member.
 fn rows(member: &Value) -> Vec<Vec<String>> {
     let code = text(member, "member");
     let nodes = list(member, "delivery");
@@ -53,7 +53,7 @@ fn rows(member: &Value) -> Vec<Vec<String>> {
     nodes.iter().map(row).collect()
 }
 
-/// How far the alert has come to a node.
+/// Describes the delivery state of the alert at one node.
 fn delivery_state(node: &Value) -> String {
     let missing = match node.get("missing").and_then(Value::as_u64) {
         None | Some(0) => String::new(),

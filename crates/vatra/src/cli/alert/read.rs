@@ -1,4 +1,4 @@
-//! `vatra alert list` and `show`.
+//! `vatra alert list` and `vatra alert show`.
 
 use clap::Args;
 use clap::builder::PossibleValuesParser;
@@ -16,63 +16,63 @@ use crate::cli::print::{self, Printer};
 use crate::cli::status::{effective_status, text};
 use crate::cli::target::Target;
 
-/// Most alerts that one request asks for.
+/// Maximum number of alerts per list request.
 const PAGE_ITEMS_MAX: usize = 200;
-/// Digits of an id that name an alert to all commands.
+/// Length of the ID prefix shown in lists. Every command accepts a prefix of this length.
 const ID_DIGITS: usize = 8;
-/// Most characters of a title in a list, so that an alert has one line.
+/// Maximum length of a title in a list, in characters, so that each alert fits on one line.
 const TITLE_CHARS_MAX: usize = 48;
 
-/// Most characters of a change in a history.
+/// Maximum length of a change description in the history table, in characters.
 const OPS_CHARS_MAX: usize = 240;
 
 #[derive(Debug, Args)]
 pub(crate) struct ListArgs {
-    /// Only of this severity.
+    /// List only alerts of this severity.
     #[arg(long, value_parser = enum_parser(Severity::ALL, Severity::as_str))]
     severity: Option<Severity>,
-    /// Only of this sector.
+    /// List only alerts for this sector.
     #[arg(long, value_parser = enum_parser(Sector::ALL, Sector::as_str))]
     sector: Option<Sector>,
-    /// Only of this member.
+    /// List only alerts owned by this member.
     #[arg(long, value_name = "MEMBER")]
     owner: Option<MemberCode>,
-    /// Only in this status; what has expired is not active.
+    /// List only alerts with this status. Expired alerts do not count as active.
     #[arg(long, value_parser = PossibleValuesParser::new(AlertStatus::ALL.iter().map(|word| word.as_str()).chain(["expired"])))]
     status: Option<String>,
-    /// Only what came or changed here since then: how long ago, as 8h, a time, as 2026-12-17T22:00, or a position.
+    /// List only alerts received or changed since a duration ago (8h), a time (2026-12-17T22:00) or a stream position.
     #[arg(long, value_name = "TIME", value_parser = parse_since)]
     since: Option<String>,
-    /// Only with this text in title or body.
+    /// List only alerts whose title or body contains this text.
     #[arg(long)]
     text: Option<String>,
-    /// Only what matches, as min_severity=moderate or kind=outage; repeated filters must all match.
+    /// Apply a filter, such as min_severity=moderate or kind=outage. If repeated, all filters must match.
     #[arg(long = "filter", value_name = "NAME=VALUE", value_parser = input::filter)]
     filters: Vec<(String, String)>,
-    /// List each alert by itself, also those of several members about the same item.
+    /// List alerts separately instead of grouping those that several members published about the same item.
     #[arg(long)]
     each: bool,
-    /// List the gravest first, and of equals the newest arrival.
+    /// Sort by severity (highest first), then by most recently received.
     #[arg(long, conflicts_with_all = ["severity", "after"])]
     gravest: bool,
-    /// Most alerts to list.
+    /// Maximum number of alerts to list.
     #[arg(long, value_name = "N", default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     limit: u32,
-    /// Go on after an earlier list, with the cursor that it ended on.
+    /// Continue from the cursor printed by a previous list.
     #[arg(long, value_name = "CURSOR")]
     after: Option<String>,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct ShowArgs {
-    /// Id of the alert; its first 8 digits or its code will do.
+    /// Alert ID, its first 8 or more digits, or the alert's reference code.
     id: RecordPrefix,
-    /// Show the alert's changes, who made them and when, instead.
+    /// Show the change history (time, member and change) instead of the current state.
     #[arg(long)]
     history: bool,
 }
 
-/// Lists alerts page by page until the limit.
+/// Lists alerts, up to `--limit`.
 pub(crate) fn list(args: &ListArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let api = target.connect()?;
     let (items, next, total) =
@@ -97,7 +97,7 @@ pub(crate) fn list(args: &ListArgs, target: &Target, out: &mut Printer) -> anyho
     Ok(Exit::Success)
 }
 
-/// The owner, and how many others have an alert about the same item: `UA +2`.
+/// Formats the owner and the number of other members' alerts about the same item, such as `UA +2`.
 fn owners(alert: &Value) -> String {
     match alert.get("same_item").and_then(Value::as_array).map_or(0, Vec::len) {
         0 => text(alert, "owner"),
@@ -105,7 +105,7 @@ fn owners(alert: &Value) -> String {
     }
 }
 
-/// A position, or a time as the API takes it.
+/// Parses `--since` into the stream position or timestamp that the API expects.
 fn parse_since(text: &str) -> Result<String, String> {
     match text.parse::<u64>() {
         Ok(position) => Ok(position.to_string()),
@@ -113,11 +113,11 @@ fn parse_since(text: &str) -> Result<String, String> {
     }
 }
 
-/// The same as `pages`, one severity after the other. There is no going on after it.
+/// Like `fetch_pages`, but queries each severity in descending order. Never returns a cursor.
 fn fetch_by_severity(args: &ListArgs, api: &Api) -> anyhow::Result<(Vec<Value>, Option<String>, Value)> {
     let (mut items, mut total) = (Vec::new(), 0);
     for severity in Severity::ALL.iter().rev() {
-        // What does not fit any more still counts.
+        // Keep querying after the limit is reached, because the remaining severities count towards the total.
         let rest = args.limit.saturating_sub(u32::try_from(items.len())?).max(1);
         let (alerts, _, matching) = fetch_pages(args, api, Some(*severity), rest)?;
         total += matching.as_u64().unwrap_or_default();
@@ -127,8 +127,10 @@ fn fetch_by_severity(args: &ListArgs, api: &Api) -> anyhow::Result<(Vec<Value>, 
     Ok((items, None, total.into()))
 }
 
-/// Fetches pages until the limit or the end: items, the next cursor, the total. A search looks into so many alerts for
-/// one page, which may find none and yet tell where to go on; its total is of those alone.
+/// Fetches pages until `limit` or the end of the list. Returns the items, the next cursor and the total.
+///
+/// A search scans a bounded number of alerts per page. A page can therefore be empty and still have a cursor, and its
+/// total covers only the alerts scanned.
 fn fetch_pages(
     args: &ListArgs,
     api: &Api,
@@ -158,7 +160,7 @@ fn fetch_pages(
             return Err(api.unexpected("list has no `items` field".to_owned()).into());
         };
         items.extend(alerts.into_iter().take(page_items));
-        // Each goes on behind the one before, or this would never end.
+        // Stop if the cursor does not advance, which would otherwise loop forever.
         let has_advanced = next_page(&page) != next;
         next = next_page(&page);
         total = page.get_mut("total").map_or(total, Value::take);
@@ -168,7 +170,7 @@ fn fetch_pages(
     }
 }
 
-/// Shows one alert, or its history.
+/// Prints an alert, or its change history with `--history`.
 pub(crate) fn show(args: &ShowArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let api = target.connect()?;
     let suffix = if args.history { "/history" } else { "" };
@@ -180,7 +182,7 @@ pub(crate) fn show(args: &ShowArgs, target: &Target, out: &mut Printer) -> anyho
         out.table(&["time", "member", "section", "change"], history_rows(&response))?;
     } else {
         if view::has_many_indicators(&response) {
-            // The view has some of them, perhaps none.
+            // The view may contain few or none of the indicators, so fetch the first page separately.
             let path = format!("/api/v1/alerts/{id}/indicators?limit={}", view::INDICATORS_SHOWN);
             response["indicators"] = api.get(&path)?["items"].take();
         }
@@ -200,7 +202,7 @@ fn history_rows(response: &Value) -> Vec<Vec<String>> {
     items.iter().map(row).collect()
 }
 
-/// One op of a change: `set title = x`, `add countries UA`, `remove countries UA`.
+/// Formats one operation of a change, such as `set title = x`, `add countries UA` or `remove countries UA`.
 fn format_op(op: &Value) -> String {
     let field = text(op, "field");
     match text(op, "op").as_str() {

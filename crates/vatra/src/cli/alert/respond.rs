@@ -1,4 +1,4 @@
-//! `vatra alert respond`: this member's answer to an alert.
+//! `vatra alert respond`: records this member's response to an alert.
 
 use std::path::PathBuf;
 
@@ -17,60 +17,60 @@ use crate::cli::target::Target;
 
 #[derive(Debug, Args)]
 pub(crate) struct RespondArgs {
-    /// Id of the alert; its first 8 digits or its code will do.
+    /// Alert ID, its first 8 or more digits, or the alert's reference code.
     id: RecordPrefix,
-    /// Take the answer from a JSON file, or from standard input with `-`; options override its fields.
+    /// Read the response from a JSON file, or from standard input with `-`. Options override its fields.
     #[arg(long, value_name = "FILE|-")]
     file: Option<PathBuf>,
-    /// Somebody has seen the alert, now.
+    /// Mark the alert as seen at the current time.
     #[arg(long)]
     seen: bool,
-    /// Somebody acknowledges the alert, now.
+    /// Acknowledge the alert at the current time, in the name of this person.
     #[arg(long, value_name = "WHO")]
     acknowledge: Option<String>,
-    /// How this member is affected.
+    /// Assessment of whether this member is affected.
     #[arg(long, value_parser = enum_parser(Assessment::ALL, Assessment::as_str))]
     assessment: Option<Assessment>,
-    /// Sectors that are hit.
+    /// Affected sectors (comma-separated).
     #[arg(long = "impact-sector", value_name = "SECTOR", value_delimiter = ',',
           value_parser = enum_parser(Sector::ALL, Sector::as_str))]
     impact_sectors: Vec<Sector>,
-    /// Where the impact is heading.
+    /// Expected trend of the impact.
     #[arg(long, value_parser = enum_parser(Outlook::ALL, Outlook::as_str))]
     outlook: Option<Outlook>,
-    /// The impact in words.
+    /// Description of the impact.
     #[arg(long, value_name = "TEXT")]
     impact: Option<String>,
-    /// Whether this member needs or offers help.
+    /// Whether this member requests or offers assistance.
     #[arg(long, value_parser = enum_parser(Assistance::ALL, Assistance::as_str))]
     assistance: Option<Assistance>,
-    /// Which help.
+    /// Description of the assistance requested or offered.
     #[arg(long, value_name = "TEXT")]
     assistance_text: Option<String>,
-    /// Opinion of the alert.
+    /// Level of agreement with the alert.
     #[arg(long, value_parser = enum_parser(Agreement::ALL, Agreement::as_str))]
     agreement: Option<Agreement>,
-    /// Anything else.
+    /// Free-text comment.
     #[arg(long, value_name = "TEXT")]
     note: Option<String>,
-    /// Whom to ask: a contact's id, or a name.
+    /// Point of contact: a contact ID or a name.
     #[arg(long, value_name = "ID|TEXT")]
     contact: Option<String>,
-    /// A national advisory to add: a URL, or {"url":..,"lang":..,"title":..,"published":..}.
+    /// Add a national advisory: a URL, or {"url":..,"lang":..,"title":..,"published":..}.
     #[arg(long = "advisory", value_name = "URL|JSON", value_parser = url_or_object)]
     advisories: Vec<Value>,
-    /// A sighting to add: {"id":..,"kind":..,"first_seen":..,"count":..}.
+    /// Add a sighting: {"id":..,"kind":..,"first_seen":..,"count":..}.
     #[arg(long = "sighting", value_name = "JSON", value_parser = json_object)]
     sightings: Vec<Value>,
-    /// Clear a field.
+    /// Fields to clear (comma-separated).
     #[arg(long, value_name = "FIELD", value_delimiter = ',')]
     clear: Vec<String>,
-    /// Remove one element from a list field by its key: its value, or its id, URL or number.
+    /// Remove an element from a list field. KEY is the element's value, ID, URL or number.
     #[arg(long, value_name = "FIELD=KEY", value_parser = input::field_key)]
     remove: Vec<(String, String)>,
 }
 
-/// Answers an alert.
+/// Creates or updates this member's response to an alert.
 pub(crate) fn run(args: &RespondArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let patch = build_patch(args)?;
     let api = target.connect()?;

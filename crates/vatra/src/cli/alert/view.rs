@@ -1,4 +1,4 @@
-//! One alert as a person reads it.
+//! Human-readable rendering of one alert.
 
 use std::io;
 
@@ -7,7 +7,7 @@ use serde_json::Value;
 use crate::cli::print::{self, Printer};
 use crate::cli::status::{effective_status, flat, text};
 
-/// Fields of the head, in order, as far as the alert has them.
+/// Fields printed in the header, in order. Absent fields are skipped.
 const HEADER_FIELDS: [&str; 24] = [
     "id",
     "code",
@@ -35,10 +35,10 @@ const HEADER_FIELDS: [&str; 24] = [
     "actions",
 ];
 
-/// Indicators of an alert that are shown with it, if it has more.
+/// Maximum number of indicators printed with an alert.
 pub(crate) const INDICATORS_SHOWN: usize = 10;
 
-/// Prints an alert: head, texts, lists, answers, conflicts.
+/// Prints an alert: header, text fields, lists, responses and conflicts.
 pub(crate) fn print(alert: &Value, out: &mut Printer) -> io::Result<()> {
     let title = print::sanitize(&text(alert, "title"));
     out.line(&print::severity(&text(alert, "severity"), &title))?;
@@ -76,12 +76,12 @@ pub(crate) fn print(alert: &Value, out: &mut Printer) -> io::Result<()> {
     print_responses_and_conflicts(alert, out)
 }
 
-/// Whether an alert has more indicators than are shown with it.
+/// Returns whether the alert has more than `INDICATORS_SHOWN` indicators.
 pub(crate) fn has_many_indicators(alert: &Value) -> bool {
     alert.get("indicators_total").and_then(Value::as_u64).is_some_and(|total| total > INDICATORS_SHOWN as u64)
 }
 
-/// The heading of a list and how much of it is shown: of many indicators the first few.
+/// Returns the heading of a list and the maximum number of items to print. Only indicators are truncated.
 fn heading(name: &str, alert: &Value) -> (String, usize) {
     if name != "indicators" || !has_many_indicators(alert) {
         return (name.to_owned(), usize::MAX);
@@ -90,14 +90,14 @@ fn heading(name: &str, alert: &Value) -> (String, usize) {
     (format!("{} indicators (first {INDICATORS_SHOWN} shown)", thousands(total)), INDICATORS_SHOWN)
 }
 
-/// A number with commas, as `5,000`.
+/// Formats a number with thousands separators, such as `5,000`.
 fn thousands(number: u64) -> String {
     let digits = number.to_string();
     let groups: Vec<&str> = digits.as_bytes().rchunks(3).rev().filter_map(|group| str::from_utf8(group).ok()).collect();
     groups.join(",")
 }
 
-/// The answers by member and the conflicts by field.
+/// Prints the responses by member and the conflicts by field.
 fn print_responses_and_conflicts(alert: &Value, out: &mut Printer) -> io::Result<()> {
     for (name, heading) in [("responses", "responses"), ("conflicts", "unresolved conflicts")] {
         let Some(fields) = alert.get(name).and_then(Value::as_object).filter(|fields| !fields.is_empty()) else {
@@ -115,7 +115,7 @@ fn print_responses_and_conflicts(alert: &Value, out: &mut Printer) -> io::Result
     Ok(())
 }
 
-/// A member's answer; one to a less grave state of the alert says so first.
+/// Formats a member's response, marking it as outdated if the alert's severity has since been raised.
 fn format_response(value: &Value) -> String {
     let Some(fields) = value.as_object() else { return flat(value) };
     let severity = value.pointer("/answered/severity").and_then(Value::as_str).unwrap_or("lower");
@@ -126,7 +126,7 @@ fn format_response(value: &Value) -> String {
         + &format_present_fields(&Value::Object(visible.map(|(name, value)| (name.clone(), value.clone())).collect()))
 }
 
-/// An RFC 3339 time to the minute, as lists show it.
+/// Truncates an RFC 3339 timestamp to the minute, such as `2026-11-24 02:30`.
 pub(crate) fn minutes(time: &str) -> String {
     match time.get(..16) {
         Some(start) if time.len() > 16 => start.replace('T', " "),
@@ -134,7 +134,7 @@ pub(crate) fn minutes(time: &str) -> String {
     }
 }
 
-/// An RFC 3339 time to the minute without its year, as narrow tables show it.
+/// Truncates an RFC 3339 timestamp to the minute and omits the year, for narrow tables.
 pub(crate) fn short_minutes(time: &str) -> String {
     let time = minutes(time);
     time.get(5..).filter(|rest| rest.len() == 11).map_or(time.clone(), str::to_owned)

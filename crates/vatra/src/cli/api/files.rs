@@ -1,4 +1,4 @@
-//! Files to and from a node: neither side holds one whole.
+//! File uploads and downloads. Large files are streamed, so neither side buffers them in memory.
 
 use std::io::Read;
 
@@ -8,14 +8,14 @@ use ureq::http::{Method, Request};
 use super::{Api, ApiError};
 
 impl Api {
-    /// Reads a resource that is a small file.
+    /// Downloads a binary resource of at most `bytes_max` bytes.
     pub(crate) fn get_bytes(&self, path: &str, bytes_max: u64) -> Result<Vec<u8>, ApiError> {
         let response = self.exchange(Method::GET, path, "", None, &[])?;
         let reader = response.into_body().into_with_config().limit(bytes_max);
         reader.read_to_vec().map_err(|error| self.transport_error(error))
     }
 
-    /// Posts a small file, or nothing; the answer is a file that the caller reads.
+    /// Posts an optional small file and returns a reader for the file in the response.
     pub(crate) fn post_file(
         &self,
         path: &str,
@@ -26,8 +26,10 @@ impl Api {
         Ok(response.into_body().into_with_config().limit(u64::MAX).reader())
     }
 
-    /// Posts a file of so many bytes; the answer is read by the caller, line by line. Nothing of the file goes before
-    /// the node wants it: a refusal that came while it is sent would be lost with the connection.
+    /// Streams `bytes` bytes from `body` to the node and returns a reader for the response.
+    ///
+    /// Uses `Expect: 100-continue`, because an error response sent during the upload would be lost when the connection
+    /// closes.
     pub(crate) fn upload(
         &self,
         path: &str,

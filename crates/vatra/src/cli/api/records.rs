@@ -1,4 +1,4 @@
-//! Which record a person means by the beginning of its id.
+//! Resolution of record ID prefixes to full IDs.
 
 use anyhow::{bail, ensure};
 use serde_json::Value;
@@ -8,18 +8,18 @@ use super::{Api, query};
 use crate::cli::print;
 use crate::cli::status::text;
 
-/// Candidates that are named when the beginning fits several.
+/// Maximum number of candidates listed for an ambiguous prefix.
 const CANDIDATES_MAX: usize = 5;
-/// Most characters of a candidate's title or name.
+/// Maximum length of a candidate's title or name, in characters.
 const TITLE_CHARS_MAX: usize = 60;
 
 impl Api {
-    /// The alert whose id begins so.
+    /// Resolves an ID prefix to an alert ID, searching the operational and exercise realms.
     pub(crate) fn alert_id(&self, id: RecordPrefix) -> anyhow::Result<RecordId> {
         self.record_id("alert", ("realm", "ops,exercise"), id)
     }
 
-    /// The contact whose id begins so, also one that has left.
+    /// Resolves an ID prefix to a contact ID, including expired and removed contacts.
     pub(crate) fn contact_id(&self, id: RecordPrefix) -> anyhow::Result<RecordId> {
         self.record_id("contact", ("status", "active,expired,left"), id)
     }
@@ -45,7 +45,7 @@ impl Api {
     }
 }
 
-/// A line for each record: its id, and what it is called.
+/// Formats one line per record, with its ID and its title or name.
 fn format_candidates(records: &[Value]) -> String {
     let line = |record: &Value| {
         let name = ["title", "name"].into_iter().find_map(|field| record[field].as_str()).unwrap_or_default();

@@ -1,4 +1,4 @@
-//! TLS towards a node: whose certificates are trusted, and the one that the node may want to see.
+//! TLS client configuration: trusted CAs and the optional client certificate.
 
 use std::fs;
 use std::net::IpAddr;
@@ -15,23 +15,24 @@ use ureq::tls::{Certificate, ClientCert, PrivateKey, RootCerts, TlsConfig};
 
 use crate::cli::exit::usage;
 
-/// Options for an `https://` address.
+/// TLS options for connecting to a node's API.
 #[derive(Debug, Default, Args)]
 pub(crate) struct TlsArgs {
-    /// PEM file of the authority that signed the node's certificate, for https://; those that this machine trusts
-    /// by default.
+    /// PEM file of the CA that signed the node's certificate, for https:// (default: the system trust store).
     #[arg(long, global = true, value_name = "FILE", env = "VATRA_CA")]
     ca: Option<PathBuf>,
-    /// PEM file with a certificate and its key, for a node that wants one from its clients.
+    /// PEM file with a client certificate and its private key, for nodes that require mutual TLS.
     #[arg(long, global = true, value_name = "FILE", env = "VATRA_CERT")]
     cert: Option<PathBuf>,
-    /// Send the token to another machine without TLS, as in a lab.
+    /// Allow sending the token to a remote host without TLS (for test labs).
     #[arg(long, global = true)]
     plain: bool,
 }
 
 impl TlsArgs {
-    /// Refuses to send a token over a network where everybody can read it. A node directory names lab nodes alone there.
+    /// Rejects a URL that would send the token unencrypted to a non-loopback host, unless `--plain` is set.
+    ///
+    /// URLs read from a node directory are exempt, because only lab nodes have such an address there.
     pub(crate) fn check(&self, url: &str, is_from_node_dir: bool) -> anyhow::Result<()> {
         let address = url.trim().strip_prefix("http://").and_then(|rest| rest.parse::<Authority>().ok());
         let Some(address) = address.filter(|_| !self.plain && !is_from_node_dir) else { return Ok(()) };
@@ -42,11 +43,11 @@ impl TlsArgs {
         Err(usage(format!("{url}: the token would be sent unencrypted; use https://, or pass --plain in a test lab")))
     }
 
-    /// What a client does with them.
+    /// Builds the TLS configuration of the HTTP client.
     pub(super) fn config(&self) -> anyhow::Result<TlsConfig> {
         let trusted = match &self.ca {
             Some(file) => certificates("--ca", file)?,
-            // What of the machine's own cannot be read is missed only if the node needs it, and then it is named.
+            // Ignore unreadable system certificates. If the node needs one of them, the handshake reports the failure.
             None => rustls_native_certs::load_native_certs().certs,
         };
         let trusted: Vec<_> = trusted.iter().map(|der| Certificate::from_der(der).to_owned()).collect();
@@ -69,7 +70,7 @@ fn client_certificate(file: &Path) -> anyhow::Result<ClientCert> {
     let invalid = |reason: String| usage(format!("--cert {}: {reason}", file.display()));
     let key =
         PrivateKeyDer::from_pem_file(file).map_err(|error| invalid(format!("no PEM private key found: {error}")))?;
-    // The client takes it for granted that they belong together.
+    // Check that the key matches the certificate, because the HTTP client assumes that it does.
     CertifiedKey::from_der(chain.clone(), key, &ring::default_provider())
         .map_err(|error| invalid(error.to_string()))?;
     let chain: Vec<_> = chain.iter().map(|der| Certificate::from_der(der).to_owned()).collect();

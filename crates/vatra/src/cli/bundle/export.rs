@@ -1,4 +1,4 @@
-//! `vatra bundle export`: takes the file from the node, and looks at it again before it gets its name.
+//! `vatra bundle export`: downloads a bundle from the node and verifies it before renaming it into place.
 
 use std::fs::File;
 use std::io::{self, BufReader, Read, Write};
@@ -21,17 +21,17 @@ use crate::cli::print::{self, Printer};
 use crate::cli::status::{list, text};
 use crate::cli::target::Target;
 
-/// Bytes that are copied at once.
+/// Size of the copy buffer in bytes.
 const COPY_BYTES: usize = 128 * 1024;
 
-/// Exports a bundle.
+/// Exports a bundle to `args.file`, sealed if `--sealed` is set.
 pub(super) fn run(args: &ExportArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let file_name = args.file.display();
     if !args.force && args.file.exists() {
         return Err(usage(format!("{file_name} already exists; use --force to overwrite it")));
     }
     let since = args.since.as_deref().map(|path| read_bounded(path, RECEIPT_BYTES_MAX as u64)).transpose()?;
-    // The node takes an empty body for no receipt, and would write everything.
+    // The node treats an empty body as "no receipt" and would export everything.
     if let (Some(path), Some([])) = (&args.since, since.as_deref()) {
         anyhow::bail!("--since {}: {} (the file is empty)", path.display(), ReceiptError::NotAReceipt);
     }
@@ -48,7 +48,7 @@ pub(super) fn run(args: &ExportArgs, target: &Target, out: &mut Printer) -> anyh
     let sha256 = copy(&api, &mut part()?, &mut io::sink())?;
     let summary = match sealed {
         Some(summary) => summary,
-        // What cannot be read here cannot be read there either.
+        // Read the file back, so that a bad copy is detected here and not at the receiver.
         None => Summary::read(BufReader::new(part()?), None).with_context(|| file_name.to_string())?,
     };
     if let Some(problem) = summary.problem {
@@ -70,7 +70,7 @@ pub(super) fn run(args: &ExportArgs, target: &Target, out: &mut Printer) -> anyh
     Ok(Exit::Success)
 }
 
-/// Checks the answer while it seals it into the file, so that nothing of it is on the medium in clear.
+/// Verifies the bundle in `response` while encrypting it into `file`, so that no plaintext reaches the storage medium.
 fn seal(api: &Api, member: MemberCode, response: impl Read, file: impl Write) -> anyhow::Result<Summary> {
     let charter = api.get("/api/v1/charter")?;
     let recipient = list(&charter, "members").iter().find(|recipient| recipient["code"] == member.as_str());
@@ -85,7 +85,7 @@ fn seal(api: &Api, member: MemberCode, response: impl Read, file: impl Write) ->
     Ok(summary)
 }
 
-/// Writes what is read.
+/// Reader that copies every byte it reads to a writer.
 struct Tee<R, W>(R, W);
 
 impl<R: Read, W: Write> Read for Tee<R, W> {
@@ -95,7 +95,7 @@ impl<R: Read, W: Write> Read for Tee<R, W> {
     }
 }
 
-/// Copies the answer into the file; gives the file's SHA-256.
+/// Copies `response` to `file` and returns the SHA-256 hash of the data.
 fn copy(api: &Api, response: &mut impl Read, file: &mut impl Write) -> anyhow::Result<[u8; 32]> {
     let bar = progress_spinner();
     let mut sha256 = Sha256::new();

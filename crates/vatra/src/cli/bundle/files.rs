@@ -1,4 +1,4 @@
-//! Files that are whole or not there: written under another name, flushed to the disk, then renamed.
+//! Atomic file creation: write under a temporary name, fsync, then rename.
 
 use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions};
@@ -7,14 +7,14 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 
-/// A path with something added to its last part.
+/// Returns `path` with `suffix` appended to its last component.
 pub(super) fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     let mut name = OsString::from(path.as_os_str());
     name.push(suffix);
     PathBuf::from(name)
 }
 
-/// A file that is being written.
+/// File that appears under its final name only after `commit`. Dropping it earlier deletes the partial file.
 pub(super) struct AtomicFile {
     path: PathBuf,
     part: PathBuf,
@@ -23,7 +23,7 @@ pub(super) struct AtomicFile {
 }
 
 impl AtomicFile {
-    /// Begins a file; what an earlier attempt left is replaced.
+    /// Creates the temporary `.part` file, truncating any left by an earlier attempt.
     pub(super) fn create(path: &Path) -> anyhow::Result<AtomicFile> {
         let part = with_suffix(path, ".part");
         let mut options = OpenOptions::new();
@@ -32,7 +32,7 @@ impl AtomicFile {
         Ok(AtomicFile { path: path.to_owned(), part, file, is_committed: false })
     }
 
-    /// Makes the file durable under its own name.
+    /// Syncs the file, renames it to its final name and syncs the directory.
     pub(super) fn commit(mut self) -> anyhow::Result<()> {
         let file_name = self.path.display().to_string();
         self.file.sync_all().with_context(|| file_name.clone())?;
@@ -42,7 +42,7 @@ impl AtomicFile {
             Some(dir) if !dir.as_os_str().is_empty() => dir,
             _ => Path::new("."),
         };
-        // Not every file system, as on a memory stick, lets a folder be flushed.
+        // Some file systems, such as those on USB drives, do not support fsync on a directory.
         match File::open(dir).and_then(|dir| dir.sync_all()) {
             Err(error) if error.kind() != io::ErrorKind::InvalidInput => Err(error).context(file_name),
             _ => Ok(()),
@@ -63,7 +63,7 @@ impl Write for AtomicFile {
 impl Drop for AtomicFile {
     fn drop(&mut self) {
         if !self.is_committed {
-            // What is left of it is no bundle; an error leaves it under the name of a part.
+            // A partial file is useless. If removal fails, its `.part` suffix still marks it as incomplete.
             let _ = fs::remove_file(&self.part);
         }
     }

@@ -1,4 +1,4 @@
-//! `vatra bundle import`: hands the file to the node and keeps its receipt.
+//! `vatra bundle import`: uploads a bundle to the node and saves the receipt.
 
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Read, Write};
@@ -18,13 +18,13 @@ use crate::cli::exit::{Exit, usage};
 use crate::cli::print::{self, Printer};
 use crate::cli::target::Target;
 
-/// Imports a bundle.
+/// Imports the bundle `args.file` and prints the result.
 pub(super) fn run(args: &ImportArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let file_name = args.file.display();
-    // Not of the opened file: opening a pipe waits for whoever writes into it.
+    // Check the type before opening the file, because opening a FIFO blocks until it has a writer.
     let metadata = fs::metadata(&args.file).with_context(|| file_name.to_string())?;
     anyhow::ensure!(!metadata.is_dir(), "{file_name} is a directory; specify the bundle file inside it");
-    // The node is told how long a bundle is before it comes, so that it can refuse one that is too large.
+    // The length must be known before the upload, so that the node can reject an oversized bundle.
     anyhow::ensure!(metadata.is_file(), "{file_name} is not a regular file; save the bundle to a file first");
     let file = File::open(&args.file).with_context(|| file_name.to_string())?;
     let bytes = file.metadata().with_context(|| file_name.to_string())?.len();
@@ -54,10 +54,10 @@ pub(super) fn run(args: &ImportArgs, target: &Target, out: &mut Printer) -> anyh
     }
 }
 
-/// Refuses a place for the receipt where it would replace what is there, before anything is sent.
+/// Checks, before the upload, that the receipt will not overwrite the bundle or (without `--force`) any other file.
 fn check_receipt_path(args: &ImportArgs, receipt: &Path) -> anyhow::Result<()> {
     let (bundle, receipt_name) = (&args.file, receipt.display());
-    // It is written under the second name first.
+    // The receipt is first written to a `.part` file, which must not be the bundle either.
     if is_same_file(bundle, receipt) || is_same_file(bundle, &with_suffix(receipt, ".part")) {
         return Err(usage(format!(
             "--receipt {receipt_name} would overwrite the bundle {}; choose another path",
@@ -73,13 +73,13 @@ fn check_receipt_path(args: &ImportArgs, receipt: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Whether two paths lead to one file, by whatever names.
+/// Returns whether two paths refer to the same file (same device and inode).
 fn is_same_file(one: &Path, other: &Path) -> bool {
     let file_id = |path: &Path| fs::metadata(path).map(|file| (file.dev(), file.ino())).ok();
     file_id(one).is_some_and(|one| file_id(other) == Some(one))
 }
 
-/// Follows the node's lines to the last, which has the result.
+/// Reads the node's NDJSON progress reports, updating `bar`, and returns the final result.
 fn read_result(api: &Api, response: impl Read, bar: &ProgressBar) -> anyhow::Result<Value> {
     for line in BufReader::new(response).lines() {
         let line = line.map_err(|error| api.interrupted(&error))?;

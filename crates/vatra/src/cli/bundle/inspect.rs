@@ -1,4 +1,4 @@
-//! `vatra bundle inspect`: offline, of anything that was carried.
+//! `vatra bundle inspect`: offline inspection of bundles, receipts and frontier files.
 
 use std::fs::File;
 use std::io::{BufReader, Read};
@@ -15,7 +15,7 @@ use crate::cli::exit::Exit;
 use crate::cli::input::read_bounded;
 use crate::cli::print::{self, Printer};
 
-/// Shows a bundle, a receipt or a frontier file.
+/// Detects the type of the file from its magic bytes, then verifies and prints it.
 pub(super) fn run(args: &InspectArgs, out: &mut Printer) -> anyhow::Result<Exit> {
     let charter = args.charter.as_deref().map(read_charter).transpose()?;
     let against = args.charter.as_ref().map_or_else(|| "its own".to_owned(), |path| path.display().to_string());
@@ -93,7 +93,10 @@ fn print_bundle(summary: &Summary, against: &str, out: &mut Printer) -> anyhow::
     }
 }
 
-/// Shows a receipt or frontier file, checked against a charter and where that is from.
+/// Prints a receipt or frontier file.
+///
+/// If `charter` is given, the signer is verified against it. The accompanying string names the charter's source in the
+/// output.
 pub(super) fn show_receipt(bytes: &[u8], charter: Option<(&Charter, &str)>, out: &mut Printer) -> anyhow::Result<Exit> {
     let signed = SignedReceipt::open(bytes)?;
     let (receipt, certificate) = (signed.receipt(), signed.certificate().certificate());

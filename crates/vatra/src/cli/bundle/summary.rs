@@ -1,4 +1,4 @@
-//! What a bundle holds, read offline, in numbers.
+//! Offline summary of a bundle's contents.
 
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -8,10 +8,10 @@ use vatra_bundle::{BundleItem, BundleReader, Chunk, ReadError, ReadLimits};
 use vatra_model::charter::Charter;
 use vatra_model::{Class, LogId};
 
-/// Unpacked bytes of a bundle that is looked at: as an importer with the largest bound allows.
+/// Limit on the decompressed size of an inspected bundle, equal to the largest limit that an importing node allows.
 const LIMITS: ReadLimits = ReadLimits { inflated_bytes_max: 1 << 42 };
 
-/// What was read of a bundle.
+/// Manifest and entry counts of a bundle.
 pub(super) struct Summary {
     head: Value,
     logs: BTreeMap<LogId, LogSummary>,
@@ -21,11 +21,11 @@ pub(super) struct Summary {
     pub(super) forks: u64,
     pub(super) entries: u64,
     pub(super) bytes: u64,
-    /// Why it was not read to its end, if it was not.
+    /// Error that stopped reading before the end of the bundle, if any.
     pub(super) problem: Option<ReadError>,
 }
 
-/// What a bundle holds of a log.
+/// Entry count and sequence range of one log in a bundle.
 struct LogSummary {
     member: String,
     node: String,
@@ -35,10 +35,11 @@ struct LogSummary {
 }
 
 impl Summary {
-    /// Reads a bundle as far as it holds.
+    /// Reads a bundle up to its end or the first error, which is stored in `problem`.
     ///
     /// # Errors
-    /// Not even its head holds.
+    ///
+    /// Fails if the bundle's header is invalid.
     pub(super) fn read(input: impl Read, charter: Option<&Charter>) -> Result<Summary, ReadError> {
         let mut reader = BundleReader::open(input, charter, LIMITS)?;
         let mut summary = Summary {
@@ -86,12 +87,12 @@ impl Summary {
         }
     }
 
-    /// Whether it was read to its signed end.
+    /// Returns whether the bundle was read through to its signed trailer.
     pub(super) fn is_complete(&self) -> bool {
         self.problem.is_none()
     }
 
-    /// The summary as JSON.
+    /// Returns the summary as JSON.
     pub(super) fn json(&self) -> Value {
         let mut json = self.head.clone();
         let classes: serde_json::Map<String, Value> =
@@ -114,7 +115,7 @@ impl Summary {
         json
     }
 
-    /// Rows of a table of logs.
+    /// Returns one table row for each log that has entries.
     pub(super) fn rows(&self) -> Vec<Vec<String>> {
         let row = |(id, log): (&LogId, &LogSummary)| {
             let seq_range =
@@ -124,7 +125,7 @@ impl Summary {
         self.logs.iter().filter(|(_, log)| log.entries > 0).map(row).collect()
     }
 
-    /// Entries by class, as `2 flash, 10 routine`.
+    /// Formats the entry counts by class, such as `2 flash, 10 routine`.
     pub(super) fn by_class(&self) -> String {
         let counts = Class::ALL.iter().map(|class| (self.classes[*class as usize], class));
         let parts: Vec<String> =
@@ -133,7 +134,7 @@ impl Summary {
     }
 }
 
-/// What the head of a bundle says.
+/// Returns the bundle's ID, creator and manifest as JSON.
 fn header_json<R: Read>(reader: &BundleReader<R>) -> Value {
     let (manifest, maker) = (reader.manifest(), reader.exporter());
     json!({

@@ -1,4 +1,4 @@
-//! `vatra charter found`: the charter of a new federation, made by one of its members.
+//! `vatra charter found`: creation of a federation's charter by a single founding member.
 
 use std::path::PathBuf;
 
@@ -21,22 +21,22 @@ charter, which determines who they link with. Before you run this command, confi
 
 To have all members sign the first epoch, use `vatra charter new --federation NAME` instead.")]
 pub(crate) struct FoundArgs {
-    /// Name of the federation.
+    /// Name of the new federation.
     #[arg(long, value_name = "NAME")]
     federation: String,
-    /// Directory of the founder's keys.
+    /// Key directory of the founding member.
     #[arg(long, value_name = "DIR")]
     member: PathBuf,
-    /// Request of a member that only reads and relays.
+    /// Join request of an observer, which only reads and relays. Can be repeated.
     #[arg(long = "observer", value_name = "FILE")]
     observers: Vec<PathBuf>,
-    /// Charter to write.
+    /// Path of the charter file to create.
     #[arg(long, value_name = "CHARTER")]
     out: PathBuf,
-    /// Found it although the founder has signed another charter of this name, which nobody uses.
+    /// Proceed even if the founder has signed another charter with this name. Use only if that charter is not in use.
     #[arg(long)]
     force: bool,
-    /// Requests to join, that of the founder among them.
+    /// Join requests of all full members, including the founder.
     #[arg(value_name = "FILE", required = true)]
     requests: Vec<PathBuf>,
 }
@@ -47,7 +47,7 @@ pub(super) fn run(args: &FoundArgs, out: &mut Printer) -> anyhow::Result<Exit> {
         |paths: &[PathBuf]| paths.iter().map(|path| PublicMember::read(path)).collect::<anyhow::Result<Vec<_>>>();
     let (mut members, observers) = (read(&args.requests)?, read(&args.observers)?);
     let own = members.iter().position(|member| member.root == founder.public.root);
-    // The request has the addresses that the member was asked for last.
+    // Prefer the founder's join request to its key directory, because the request has the most recent addresses.
     let own = own.map_or_else(|| founder.public.clone(), |index| members.remove(index));
     let mut first = CharterDraft::first(&args.federation);
     first.add(&own, MemberRole::Member)?;

@@ -1,5 +1,7 @@
-//! Which key is revoked, and where its logs end, as a running node says: for `vatra charter revoke`, which puts it into a
-//! draft, and `vatra node revoke`, with which a member revokes its own nodes at once.
+//! Construction of a node key revocation from the logs that a running node stores.
+//!
+//! Used by `vatra charter revoke`, which adds the revocation to a draft, and by `vatra node revoke`, with which a
+//! member revokes one of its own nodes immediately.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -26,18 +28,18 @@ key for the host with `vatra node init`.
 
 An alert's history (GET /api/v1/alerts/ID/history) shows the log and sequence number of each change.")]
 pub(crate) struct RevokeArgs {
-    /// Draft file.
+    /// Charter draft file.
     draft: PathBuf,
     #[command(flatten)]
     node: RevokedNode,
 }
 
-/// The node that is meant, and how much of it stays valid.
+/// Node to revoke, and limits on which of its entries remain valid.
 #[derive(Debug, Args)]
 pub(in crate::cli) struct RevokedNode {
-    /// Name of the node, such as lt-2, or its key.
+    /// Node name, such as lt-2, or node key.
     node: String,
-    /// Keep a log only up to and including the entry in this place; LOG:none keeps nothing of it.
+    /// Keep a log valid only up to and including sequence number SEQ. LOG:none invalidates the whole log.
     #[arg(long = "keep", value_name = "LOG:SEQ", value_parser = parse_keep)]
     keep: Vec<(LogId, Option<Seq>)>,
 }
@@ -54,15 +56,15 @@ fn parse_keep(text: &str) -> Result<(LogId, Option<Seq>), String> {
     }
 }
 
-/// A key that is to be revoked, as a running node knows it.
+/// Revocation prepared from the state of a running node.
 pub(in crate::cli) struct RevocationPlan {
     pub(in crate::cli) revocation: Revocation,
-    /// Whose it is; not known of a key that wrote nothing.
+    /// Member that owns the key, or `None` if the queried node does not know the key.
     pub(in crate::cli) member: Option<MemberCode>,
     logs: Vec<LogCutoff>,
 }
 
-/// A log of the node as the asked one holds it.
+/// One log of the revoked key, with the last entry that remains valid.
 struct LogCutoff {
     log: LogId,
     last: Option<(Seq, EntryHash)>,
@@ -75,14 +77,14 @@ pub(super) fn run(args: &RevokeArgs, target: &Target, out: &mut Printer) -> anyh
     draft.revoke(plan.revocation.clone())?;
     draft.replace(&args.draft)?;
     if !out.is_json() {
-        // What the draft says now, which may be less than was asked for.
+        // Print the revocation as stored in the draft, which may keep fewer entries than requested.
         let drafted = draft.revocations().iter().find(|revocation| revocation.key == key);
         plan.print(drafted.unwrap_or(&plan.revocation), out)?;
     }
     print_draft(&draft, out)
 }
 
-/// Asks a running node which key is meant and how far it holds its logs.
+/// Queries a running node to resolve the key and find the last valid entry of each of its logs.
 pub(in crate::cli) fn plan_revocation(args: &RevokedNode, target: &Target) -> anyhow::Result<RevocationPlan> {
     let api = target.connect()?;
     let mut plan = resolve_node(&api, &args.node)?;
@@ -108,7 +110,7 @@ pub(in crate::cli) fn plan_revocation(args: &RevokedNode, target: &Target) -> an
 }
 
 impl RevocationPlan {
-    /// Tells how much of each log stays valid by what was written down in the end.
+    /// Prints the entries of each log that remain valid under `written`, the revocation that was actually recorded.
     pub(in crate::cli) fn print(&self, written: &Revocation, out: &mut Printer) -> anyhow::Result<()> {
         print::hint("if the node had a sealing key, its member must also rotate that key with `vatra member rekey`");
         let rows = self.logs.iter().map(|cutoff| {
@@ -125,20 +127,20 @@ impl RevocationPlan {
     }
 }
 
-/// A node by its name or key, and the logs of it that the asked one holds.
+/// Resolves a node name or key, and returns the logs of that key which the queried node stores.
 fn resolve_node(api: &Api, node: &str) -> anyhow::Result<RevocationPlan> {
     let explicit_key: Option<NodeKey> = node.parse().ok();
     let (response, status) = (api.get("/api/v1/logs")?, api.get("/api/v1/status")?);
     let list = |value: &Value| value.as_array().cloned().context("response is missing a list");
     let logs = list(&response["logs"])?;
     let mut candidates: BTreeMap<String, (String, String)> = BTreeMap::new();
-    // After a change of its key a node has the same name: the revoked one counts if there is no other.
+    // A node keeps its name after key rotation. Match a revoked key only if no current key has that name.
     let is_present = |log: &&Value| log["ended"].is_null();
     let has_present = logs.iter().filter(is_present).any(|log| text(log, "name") == node);
     for log in logs.iter().filter(|log| explicit_key.is_some() || !has_present || is_present(log)) {
         candidates.insert(text(log, "node"), (text(log, "name"), text(log, "member")));
     }
-    // Some have written nothing yet.
+    // Nodes that have not written any entries appear only in the status.
     for member in list(&status["members"])? {
         for node in list(&member["nodes"])? {
             candidates.entry(text(&node, "node")).or_insert((text(&node, "name"), text(&member, "member")));

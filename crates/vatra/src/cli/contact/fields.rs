@@ -1,4 +1,4 @@
-//! The options that fill the fields of a contact.
+//! Command-line options for the fields of a contact.
 
 use clap::Args;
 use serde_json::{Map, Value, json};
@@ -8,77 +8,77 @@ use vatra_model::schema::enums::{ContactRole, Party, Tlp};
 use crate::cli::fields::{enum_parser, insert, json_object};
 use crate::cli::input;
 
-/// Fields of a contact as options. Lists take several values by repeating the option.
+/// Contact fields. Repeat an option to give several values for a list field.
 #[derive(Debug, Default, Args)]
 #[command(next_help_heading = "Contact fields")]
 pub(crate) struct ContactFields {
     /// Name of the person, team or organisation.
     #[arg(long, value_name = "TEXT")]
     name: Option<String>,
-    /// What the contact is.
+    /// Type of contact.
     #[arg(long, value_parser = enum_parser(Party::ALL, Party::as_str))]
     party: Option<Party>,
-    /// What the contact is there for.
+    /// Role of the contact.
     #[arg(long, value_parser = enum_parser(ContactRole::ALL, ContactRole::as_str))]
     role: Option<ContactRole>,
-    /// Agency that it belongs to.
+    /// Agency that the contact belongs to.
     #[arg(long, value_name = "TEXT")]
     agency: Option<String>,
-    /// Team that it belongs to.
+    /// Team that the contact belongs to.
     #[arg(long, value_name = "TEXT")]
     team: Option<String>,
-    /// Kind of team, as national.
+    /// Type of team, such as national.
     #[arg(long, value_name = "TEXT")]
     team_type: Option<String>,
-    /// Status with Trusted Introducer.
+    /// Trusted Introducer status.
     #[arg(long, value_name = "TEXT")]
     ti_status: Option<String>,
-    /// Whom the team serves.
+    /// Constituency that the team serves.
     #[arg(long, value_name = "TEXT")]
     constituency: Option<String>,
-    /// A phone: a number, or {"number":..,"usage":..,"tz":..,"comment":..}.
+    /// Phone number, or {"number":..,"usage":..,"tz":..,"comment":..}.
     #[arg(long = "phone", value_name = "NUMBER|JSON", value_parser = |text: &str| parse_element(text, "number"))]
     phones: Vec<Value>,
-    /// An e-mail address, or {"address":..,"usage":..}.
+    /// Email address, or {"address":..,"usage":..}.
     #[arg(long = "email", value_name = "ADDRESS|JSON", value_parser = |text: &str| parse_element(text, "address"))]
     emails: Vec<Value>,
-    /// Another address, as matrix:@duty:cert.example.
+    /// Chat address, such as matrix:@duty:cert.example.
     #[arg(long, value_name = "SERVICE:ADDRESS", value_parser = parse_chat)]
     chat: Vec<Value>,
-    /// A public key: {"kind":..,"fingerprint":..,"expires":..}.
+    /// Public key: {"kind":..,"fingerprint":..,"expires":..}.
     #[arg(long = "key", value_name = "JSON", value_parser = json_object)]
     keys: Vec<Value>,
-    /// A duty shift: {"id":..,"person":..,"from":..,"to":..}.
+    /// Duty shift: {"id":..,"person":..,"from":..,"to":..}.
     #[arg(long = "shift", value_name = "JSON", value_parser = json_object)]
     shifts: Vec<Value>,
-    /// Languages (BCP 47).
+    /// Languages as BCP 47 tags (comma-separated).
     #[arg(long = "language", value_name = "LANG", value_delimiter = ',')]
     languages: Vec<String>,
-    /// Groups that the contact belongs to.
+    /// Groups that the contact belongs to (comma-separated).
     #[arg(long = "group", value_name = "GROUP", value_delimiter = ',')]
     groups: Vec<String>,
-    /// Opening hours: [{"days":["mon"],"from":"09:00","to":"17:00"}].
+    /// Working hours: [{"days":["mon"],"from":"09:00","to":"17:00"}].
     #[arg(long, value_name = "JSON", value_parser = input::value)]
     hours: Option<Value>,
-    /// Holidays.
+    /// Description of the holidays observed.
     #[arg(long, value_name = "TEXT")]
     holidays: Option<String>,
-    /// IANA time zone, as Europe/Kyiv.
+    /// IANA time zone, such as Europe/Kyiv.
     #[arg(long, value_name = "ZONE")]
     tz: Option<String>,
-    /// TLP 2.0 label of the contact itself.
+    /// TLP 2.0 label of the contact record.
     #[arg(long, value_parser = enum_parser(Tlp::ALL, Tlp::as_str))]
     tlp: Option<Tlp>,
-    /// The most restricted label that the contact may read.
+    /// Most restrictive TLP label that the contact is cleared to receive.
     #[arg(long, value_parser = enum_parser(Tlp::ALL, Tlp::as_str))]
     tlp_clearance: Option<Tlp>,
-    /// From when the contact holds: RFC 3339, or a duration from now.
+    /// Start of validity: an RFC 3339 time, or a duration from now.
     #[arg(long, value_name = "TIME", value_parser = input::time)]
     valid_from: Option<WallMs>,
-    /// Until when the contact holds: RFC 3339, or a duration from now.
+    /// End of validity: an RFC 3339 time, or a duration from now.
     #[arg(long, value_name = "TIME", value_parser = input::time)]
     valid_until: Option<WallMs>,
-    /// The contact was tried and answered, now.
+    /// Record that the contact was successfully reached at the current time.
     #[arg(long)]
     verified: bool,
     /// URL of the RFC 2350 description.
@@ -87,13 +87,13 @@ pub(crate) struct ContactFields {
     /// URL of the security.txt file.
     #[arg(long, value_name = "URL")]
     security_txt: Option<String>,
-    /// Anything else.
+    /// Free-text comment.
     #[arg(long, value_name = "TEXT")]
     note: Option<String>,
 }
 
 impl ContactFields {
-    /// The fields that were given, as JSON.
+    /// Returns the specified fields as a JSON object.
     pub(crate) fn to_json(&self) -> Map<String, Value> {
         let mut fields = Map::new();
         let texts = [
@@ -137,7 +137,7 @@ impl ContactFields {
     }
 }
 
-/// An element given by its main part alone, or whole as JSON.
+/// Parses a list element from a JSON object, or from a bare value for its main field `name`.
 fn parse_element(text: &str, name: &str) -> Result<Value, String> {
     if text.starts_with('{') { json_object(text) } else { Ok(json!({ name: text })) }
 }

@@ -1,4 +1,4 @@
-//! The report as one page that loads nothing, runs nothing and can be printed.
+//! Renders the after-action report as one printable HTML page, without scripts or external resources.
 
 use super::report::{EventTime, Inject, Report};
 use super::script::{ExerciseTime, Stage, codes};
@@ -14,7 +14,7 @@ fn row<T: AsRef<str>>(tag: &str, cells: impl IntoIterator<Item = T>) -> String {
     )
 }
 
-/// Nothing if there are no rows.
+/// Renders a heading and a table, or an empty string if there are no rows.
 fn table(heading: &str, columns: &[&str], rows: impl Iterator<Item = Vec<String>>) -> String {
     let rows = String::from_iter(rows.map(|cells| row("td", cells)));
     if rows.is_empty() { rows } else { format!("{heading}<table>{}{rows}</table>\n", row("th", columns)) }
@@ -119,7 +119,7 @@ fn section(number: usize, inject: &Inject) -> String {
     )
 }
 
-/// A lane for each member: its injects, its cuts, and the time from each inject to its acknowledgement.
+/// Renders an SVG timeline with one lane per member, showing its injects, its link cuts and its acknowledgement delays.
 fn timeline(report: &Report) -> String {
     let event_times = report
         .injects
@@ -130,6 +130,7 @@ fn timeline(report: &Report) -> String {
         .map(|moment| moment.time.0)
         .max()
         .unwrap_or(0);
+    // Choose the smallest round interval that needs at most nine ticks.
     let tick = [1, 10, 60, 300, 900, 3_600, 10_800, 21_600, 86_400]
         .map(|seconds| seconds * 1_000)
         .into_iter()

@@ -1,5 +1,7 @@
-//! `vatra exercise run`. Nobody can sign for another member or cut its links, so each plays its own part. All that was played
-//! stands in the node: a player that is run again goes on where it was.
+//! `vatra exercise run`: plays one member's steps of an exercise script.
+//!
+//! A member cannot sign for another member or cut its links, so each member runs its own player. The player keeps no
+//! state of its own: it derives progress from the node's alerts, so a restarted player resumes where it stopped.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -22,20 +24,20 @@ use crate::cli::exit::Exit;
 use crate::cli::input;
 use crate::cli::print::{self, Printer};
 
-/// Time between two looks at the node in milliseconds: at speed 1, and at least.
+/// Polling interval in milliseconds: the interval at speed 1, and the minimum.
 const POLL_INTERVAL_MS: (u64, u64) = (500, 25);
 
 #[derive(Debug, Args)]
 pub(crate) struct RunArgs {
     #[command(flatten)]
     which: ExerciseName,
-    /// The script, a TOML file.
+    /// Script file (TOML).
     script: PathBuf,
-    /// At the controller: start the clock so many times as fast as real time.
+    /// Initial clock speed as a multiple of real time (applies only on the controller).
     #[arg(long, value_name = "N", default_value_t = 1)]
     speed: u32,
-    /// Let the script cut this node's links, each time for at most so long in real time, as 10m. The cuts are real: real
-    /// alerts wait for their end too.
+    /// Allow the script to cut this node's links, each time for at most this much real time, such as 10m. The cuts are
+    /// real and also delay operational alerts.
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
     allow_cuts: Option<Duration>,
 }
@@ -111,7 +113,7 @@ fn is_transient(error: &anyhow::Error) -> bool {
 }
 
 impl Player<'_> {
-    /// Does what is due; says whether this member's part is over.
+    /// Performs the actions that are due. Returns whether this member has nothing left to do.
     fn play(&mut self, progress: &ExerciseState, script: &Script) -> anyhow::Result<bool> {
         let (exercise, (now, speed)) = (&progress.exercise, progress.exercise.clock(input::now()));
         let mut is_done = true;
@@ -122,7 +124,7 @@ impl Player<'_> {
                 _ if !exercise.running => true,
                 (Some(alert), _, Some(response)) => self.script(progress, step, alert, response)?,
                 _ if !progress.is_pending(step) => true,
-                // The controller watches to the end.
+                // The controller keeps running until the last step, to display progress.
                 _ if step.at.0 > now || speed == 0 => !is_own && response.is_none() && exercise.controller != self.me,
                 _ if !is_own => response.is_none(),
                 (_, Some(cut), _) => self.cut(progress, step, cut, (ExerciseTime(now), speed))?,
@@ -143,7 +145,7 @@ impl Player<'_> {
 
     fn publish(&mut self, state: &ExerciseState, step: &Step) -> anyhow::Result<()> {
         match post(self.api, "alerts", &json!(step.alert)) {
-            // It was played and has been erased since, or the exercise has just ended.
+            // A conflict means that the alert was published and then erased, or that the exercise has just ended.
             Err(error) if matches!(error.downcast_ref(), Some(ApiError::Problem(problem)) if problem.status == 409 && matches!(problem.field.as_deref(), Some("exercise" | "external_id"))) => {
                 Ok(())
             }
@@ -151,12 +153,14 @@ impl Player<'_> {
         }
     }
 
-    /// The reason of the drill that is under way at the node.
+    /// Returns the reason of the node's active drill, if any.
     fn drill(&self) -> anyhow::Result<Option<String>> {
         Ok(self.api.get("/api/v1/status")?["cuts"][0]["reason"].as_str().map(str::to_owned))
     }
 
-    /// Cuts for what is left of the cut's time; `true` if nothing is. The node heals by itself, whatever becomes of the player.
+    /// Cuts links for the remainder of the step's duration. Returns `true` if no time remains.
+    ///
+    /// The node heals the links when the drill expires, even if the player has exited.
     fn cut(
         &mut self,
         state: &ExerciseState,
@@ -167,7 +171,7 @@ impl Player<'_> {
         let seconds = cut.length.since(now.since(step.at)).0.div_ceil(1_000 * u64::from(speed)).min(CUT_SECONDS_MAX);
         let seconds =
             seconds.min(self.cut_max.as_secs()).min(state.exercise.until.0.saturating_sub(input::now().0) / 1_000);
-        // A node has one drill at a time, and that of an operator is not replaced.
+        // A node runs one drill at a time, so do not replace a drill that an operator started.
         if seconds > 0 && self.drill()?.is_none_or(|drill| drill == drill_reason(state, step)) {
             let members = if cut.from.is_empty() { json!("all") } else { json!(cut.from) };
             post(
@@ -182,7 +186,8 @@ impl Player<'_> {
         Ok(seconds == 0)
     }
 
-    /// Resolves the alert of a cut when the cut has ended, in time or by an operator's hand; `true` once it is.
+    /// Resolves a cut's alert once the drill has expired or an operator has healed it. Returns `true` when the alert is
+    /// closed.
     fn follow_cut(&mut self, state: &ExerciseState, step: &Step, alert: &AlertView) -> anyhow::Result<bool> {
         if alert.status != AlertStatus::Active {
             return Ok(true);
@@ -197,7 +202,9 @@ impl Player<'_> {
         self.report(state, step, "cut ended").map(|()| true)
     }
 
-    /// Gives what is due of a scripted answer, unless a person here was quicker; `true` once all is given.
+    /// Sends the parts of a scripted response that are due, skipping fields that an operator has already set.
+    ///
+    /// Returns `true` when all parts have been sent.
     fn script(
         &mut self,
         state: &ExerciseState,

@@ -1,4 +1,6 @@
-//! The after-action report, from the signed changes that a node holds. Each time is by the clock of the member that acted.
+//! After-action report, computed from the signed changes that a node stores.
+//!
+//! Each timestamp comes from the clock of the member that made the change.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -24,19 +26,19 @@ use crate::cli::status::{list, text};
 pub(super) struct Report {
     pub(super) exercise: ExerciseStatus,
     pub(super) title: String,
-    /// The strictest label of its alerts.
+    /// Most restrictive TLP label of the exercise's alerts, and at least TLP:GREEN.
     pub(super) tlp: Tlp,
     pub(super) made: EventTime,
     pub(super) node: String,
-    /// Members of which the node may lack answers: out of reach, or not caught up with.
+    /// Members whose responses may be missing, because they are unreachable or this node has not caught up with them.
     pub(super) incomplete: Vec<MemberCode>,
     pub(super) injects: Vec<Inject>,
     pub(super) cuts: Vec<Cut>,
-    /// Steps of the script without an alert here, and why.
+    /// State of each script step that has no alert on this node, by step ID.
     pub(super) not_played: BTreeMap<String, String>,
 }
 
-/// A moment by the wall clock and by the exercise's.
+/// Point in time on both the wall clock and the exercise clock.
 #[derive(Clone, Copy, Serialize)]
 pub(super) struct EventTime {
     pub(super) at: WallMs,
@@ -53,7 +55,7 @@ pub(super) struct Cut {
 
 #[derive(Serialize)]
 pub(super) struct Inject {
-    /// `None` for an alert that a player made up.
+    /// ID of the script step, or `None` for an unscripted alert from a participant.
     pub(super) step: Option<String>,
     pub(super) alert: RecordId,
     pub(super) member: MemberCode,
@@ -67,12 +69,12 @@ pub(super) struct Inject {
 
 #[derive(Default, Serialize)]
 pub(super) struct Reaction {
-    /// When each was first reached.
+    /// Time at which each stage was first reached.
     #[serde(flatten)]
     pub(super) stages: BTreeMap<Stage, EventTime>,
     pub(super) by: Option<String>,
     pub(super) assessment: Option<Assessment>,
-    /// Also what was written over later.
+    /// Comments, including those that were later overwritten.
     pub(super) said: Vec<String>,
 }
 
@@ -80,7 +82,7 @@ pub(super) struct Reaction {
 pub(super) struct Verdict {
     #[serde(flatten)]
     pub(super) target: Target,
-    /// `met`, `missed`, `open` while its time has not passed, or `void` if the exercise ended before that.
+    /// `met`, `missed`, `open` (deadline not yet reached) or `void` (exercise ended before the deadline).
     pub(super) result: &'static str,
     pub(super) lacking: Vec<MemberCode>,
 }
@@ -97,7 +99,8 @@ impl Verdict {
 }
 
 impl ExerciseState {
-    /// Without a script the clock never runs; then real time counts, from the start.
+    /// Converts a wall-clock time. If the exercise clock was never started, uses the real time elapsed since the
+    /// exercise began.
     fn event_time(&self, at: WallMs) -> EventTime {
         let has_run = super::last_speed(&self.exercise).is_some();
         EventTime {
@@ -111,7 +114,7 @@ impl ExerciseState {
         let by = response.acknowledged.as_ref().map(|acknowledged| acknowledged.by.clone());
         let mut reaction = Reaction { by, assessment: response.assessment, ..Reaction::default() };
         for change in history.iter().filter(|change| change["section"] == format!("response({member})")) {
-            // The time of the change counts, not one that its author has typed.
+            // Use the timestamp of the change, not a field value that its author could choose.
             let Some(moment) = WallMs::parse(&text(change, "at"))
                 .filter(|at| *at <= self.exercise.end())
                 .map(|at| self.event_time(at))
@@ -150,7 +153,7 @@ impl ExerciseState {
         let members = BTreeMap::from_iter(others.map(|member| (*member, self.reaction(alert, &history, *member))));
         let check_target = |target: &Target| {
             let is_in_time = |moment: &EventTime| moment.time.since(sent.time) <= target.within;
-            // Whoever has answered has received and seen it.
+            // Any later stage implies that the alert was received and seen.
             let satisfies =
                 |stage: Stage| stage == target.stage || (target.stage <= Stage::Seen && stage > target.stage);
             let has_met = |member: &MemberCode| {
@@ -188,7 +191,7 @@ impl ExerciseState {
 
 fn build_report(api: &Api, progress: &ExerciseState, script: &Script) -> anyhow::Result<Report> {
     let (status, charter) = (api.get("/api/v1/status")?, api.get("/api/v1/charter")?);
-    // Observers cannot answer.
+    // Observers cannot respond to alerts.
     let mut responders = progress.exercise.members.members().to_vec();
     responders.retain(|member| {
         !list(&charter, "members").iter().any(|entry| entry["code"] == member.as_str() && entry["role"] == "observer")

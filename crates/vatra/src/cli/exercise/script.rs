@@ -1,4 +1,4 @@
-//! The script of an exercise; docs/exercises.md describes the file.
+//! Parsing and validation of exercise scripts. See `docs/operations/exercises.md` for the file format.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -16,10 +16,10 @@ use vatra_model::view::AlertView;
 use crate::cli::input;
 
 const SCRIPT_BYTES_MAX: u64 = 4 << 20;
-/// What the external id of the alert that tells of a cut begins with.
+/// Prefix of the external ID of an alert that announces a link cut.
 pub(super) const CUT_ID_PREFIX: &str = "cut:";
 
-/// Milliseconds of the exercise's clock; read as `1d 2h 30m`.
+/// Time on the exercise clock in milliseconds, parsed from a duration such as `1d 2h 30m`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String")]
 pub(super) struct ExerciseTime(pub(super) u64);
@@ -46,7 +46,7 @@ impl fmt::Display for ExerciseTime {
     }
 }
 
-/// How far an inject has come at a member.
+/// Stage of a member's handling of an inject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum Stage {
@@ -59,7 +59,7 @@ pub(super) enum Stage {
 impl Stage {
     pub(super) const ALL: [Stage; 4] = [Stage::Received, Stage::Seen, Stage::Acknowledged, Stage::Assessed];
 
-    /// The field of an answer that shows it.
+    /// Returns the name of the response field that records this stage.
     pub(super) fn field(self) -> &'static str {
         match self {
             Stage::Received => "received_at",
@@ -70,13 +70,13 @@ impl Stage {
     }
 }
 
-/// Such as `acknowledged by all within 15 minutes`, or `assessed by LT, PL within 1h`.
+/// Response time target, such as `acknowledged by all within 15 minutes` or `assessed by LT, PL within 1h`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(try_from = "String")]
 pub(super) struct Target {
     pub(super) text: String,
     pub(super) stage: Stage,
-    /// Empty for all but the member that injects.
+    /// Members that must meet the target. Empty means all except the injecting member.
     pub(super) by: Vec<MemberCode>,
     pub(super) within: ExerciseTime,
 }
@@ -104,7 +104,7 @@ impl TryFrom<String> for Target {
     }
 }
 
-/// The answer of a desk that the script plays; its times count from the inject's arrival there.
+/// Scripted response of a simulated duty desk. Times are relative to the inject's arrival at that member.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct ScriptedResponse {
@@ -134,7 +134,7 @@ pub(super) struct Cut {
     id: String,
     at: ExerciseTime,
     member: MemberCode,
-    /// Empty for all.
+    /// Members to cut links with. Empty means all.
     #[serde(default)]
     pub(super) from: Vec<MemberCode>,
     #[serde(rename = "for")]
@@ -153,7 +153,7 @@ struct ScriptFile {
     cut: Vec<Cut>,
 }
 
-/// An inject, or a cut with the alert that tells of it.
+/// Script step: an inject, or a link cut together with the alert that announces it.
 #[derive(Debug)]
 pub(super) struct Step {
     pub(super) id: String,
@@ -251,7 +251,7 @@ pub(super) fn codes(members: &[MemberCode]) -> String {
 #[derive(Debug, Default)]
 pub(super) struct Script {
     pub(super) title: String,
-    /// By time.
+    /// Steps in chronological order.
     pub(super) steps: Vec<Step>,
 }
 

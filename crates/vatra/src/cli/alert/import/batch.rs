@@ -1,4 +1,4 @@
-//! One request of the bulk route: lines sent, and the answer of each line.
+//! Batching for the bulk alerts endpoint: builds an NDJSON request and matches each response line to its item.
 
 use std::io::{BufRead, BufReader, Read};
 
@@ -8,45 +8,45 @@ use vatra_formats::import::ItemLocation;
 
 use crate::cli::api::{Api, Problem};
 
-/// Most lines of one request.
+/// Maximum number of lines per request.
 const LINES_MAX: usize = 1000;
-/// Most bytes of one request, unless a single line is larger.
+/// Maximum request size in bytes. A single larger line is sent on its own.
 const BYTES_MAX: usize = 4 * 1024 * 1024;
-/// Longest line of an answer.
+/// Maximum length of a response line in bytes.
 const RESPONSE_LINE_BYTES_MAX: u64 = 64 * 1024;
 
-/// An item of the file, as messages name it.
+/// Reference to an item of the input file, used in diagnostics.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct ItemRef {
     pub(super) location: ItemLocation,
     pub(super) external_id: String,
 }
 
-/// Lines that wait to be sent.
+/// NDJSON lines queued for one bulk request.
 #[derive(Debug, Default)]
 pub(super) struct Batch {
     lines: Vec<u8>,
-    /// The item of each line.
+    /// Source item of each line, in order.
     items: Vec<ItemRef>,
 }
 
-/// What became of a line.
+/// Result of importing one line.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum LineOutcome {
-    /// A new alert.
+    /// A new alert was created.
     Created,
-    /// What the source changed was taken over, but for fields that were changed here.
+    /// The source's changes were applied, except to the locally edited fields listed in `kept`.
     Updated { kept: Vec<String> },
-    /// The alert was so already.
+    /// The alert was already up to date.
     Unchanged,
-    /// Refused; nothing changed.
+    /// The node rejected the line and changed nothing.
     Rejected(Problem),
 }
 
-/// A line of the answer. Members that are not needed here are ignored.
+/// One line of the bulk response. Unknown fields are ignored.
 #[derive(Debug, Deserialize)]
 struct ResponseLine {
-    /// Number of the line in the request, from 1.
+    /// One-based number of the request line.
     line: usize,
     created: Option<bool>,
     changed: Option<bool>,
@@ -70,7 +70,7 @@ impl Batch {
         self.items.push(item);
     }
 
-    /// Sends the batch and tells what became of each line, in the order of the answer.
+    /// Sends the batch and calls `on_outcome` for each line, in response order.
     pub(super) fn send(self, api: &Api, on_outcome: impl FnMut(&ItemRef, LineOutcome)) -> anyhow::Result<()> {
         let response = api.post_lines("/api/v1/alerts/bulk?update=true", self.lines)?;
         read_response(response, &self.items, on_outcome, api)
@@ -96,6 +96,7 @@ fn read_response(
         }
         let response: ResponseLine = serde_json::from_slice(&line)
             .map_err(|error| api.unexpected(format!("invalid line in bulk response: {error}")))?;
+        // Accept each line number only once, so that no item is counted twice.
         let index = response.line.checked_sub(1).filter(|&index| has_response.get(index) == Some(&false));
         let index = index
             .ok_or_else(|| api.unexpected(format!("duplicate or out-of-range result for line {}", response.line)))?;

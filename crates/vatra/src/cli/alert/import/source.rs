@@ -1,4 +1,4 @@
-//! What a source says by leaving out or withdrawing, applied to the alerts that were made of it.
+//! Reconciliation of previously imported alerts with items that their source has withdrawn, restricted or dropped.
 
 use std::collections::BTreeSet;
 
@@ -13,10 +13,10 @@ use super::batch::ItemRef;
 use super::tally::Tally;
 use crate::cli::api::{Api, ApiError, next_page, query};
 
-/// Most alerts that one request asks for.
+/// Maximum number of alerts per list request.
 const PAGE_ITEMS_MAX: usize = 1000;
 
-/// The alerts that this node's member made of a source.
+/// Access to the alerts that this node's member imported earlier.
 pub(super) struct ImportedAlerts<'a> {
     api: &'a Api,
     member: MemberCode,
@@ -30,8 +30,9 @@ impl<'a> ImportedAlerts<'a> {
         Ok(ImportedAlerts { api, member })
     }
 
-    /// Cancels the alerts of an item that its source withdrew at a time. There is nothing to do if none was made, if they
-    /// have ended, or if the source has changed the item since.
+    /// Cancels the active alerts of an item that its source withdrew at time `at`.
+    ///
+    /// Skips alerts that the source has modified since then. The item counts as unchanged if no alert was cancelled.
     pub(super) fn withdraw(
         &self,
         item: &ItemRef,
@@ -64,7 +65,7 @@ impl<'a> ImportedAlerts<'a> {
         Ok(())
     }
 
-    /// Says so if an alert is in force that was made when the item's label was less strict than it is now.
+    /// Warns about active alerts that were imported from the item before its TLP label became stricter.
     pub(super) fn warn_if_still_active(&self, item: &ItemRef, tally: &mut Tally) -> anyhow::Result<()> {
         for alert in self.active_alerts(&item.external_id)? {
             let problem = format!(
@@ -79,7 +80,9 @@ impl<'a> ImportedAlerts<'a> {
         Ok(())
     }
 
-    /// Alerts in force of a catalogue that no longer names them. What a newer catalogue brought has not left.
+    /// Returns the external IDs of active alerts that are no longer listed in `catalogue`, sorted.
+    ///
+    /// Ignores alerts that were imported from a newer release of the catalogue.
     pub(super) fn delisted(&self, catalogue: &Catalogue, listed_ids: &BTreeSet<String>) -> anyhow::Result<Vec<String>> {
         let mut delisted = Vec::new();
         for alert in self.active_alerts(&format!("{}*", catalogue.prefix))? {
@@ -91,7 +94,7 @@ impl<'a> ImportedAlerts<'a> {
         Ok(delisted)
     }
 
-    /// This member's alerts in force with this external id, or one that begins so if it ends with `*`.
+    /// Returns this member's active alerts with the given external ID. A trailing `*` matches by prefix.
     fn active_alerts(&self, external_id: &str) -> anyhow::Result<Vec<AlertView>> {
         let mut alerts: Vec<AlertView> = Vec::new();
         let mut next = None;

@@ -1,4 +1,4 @@
-//! What became of the items of a file, counted and told.
+//! Import statistics and per-item diagnostics.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,12 +9,12 @@ use super::batch::{ItemRef, LineOutcome};
 use crate::cli::exit::Exit;
 use crate::cli::print::{self, Printer};
 
-/// Most problems, and most alerts that left their catalogue, that a summary lists; all problems go to standard error.
+/// Maximum number of problems, and of delisted alerts, in the JSON summary. Standard error receives every problem.
 const LISTED_MAX: usize = 1000;
-/// Most alerts that left their catalogue that are named to a person.
+/// Maximum number of delisted alerts that are named in the human-readable note.
 const DELISTED_SHOWN_MAX: usize = 20;
 
-/// What became of the items of a file.
+/// Outcome counts and problems for the items of one file.
 #[derive(Debug)]
 pub(super) struct Tally {
     pub(super) bar: ProgressBar,
@@ -23,14 +23,14 @@ pub(super) struct Tally {
     pub(super) withdrawn: usize,
     pub(super) unchanged: usize,
     rejected: usize,
-    /// Items of which something stays as people here left it, among them refused ones.
+    /// Number of items whose local edits took precedence over the source, including items rejected with a conflict.
     kept: usize,
-    /// What can be done about the problems.
+    /// Distinct hints for the reported problems.
     remedies: BTreeSet<String>,
     problems: Vec<Value>,
-    /// External ids of alerts in force that the source's catalogue no longer names.
+    /// External IDs of active alerts that the source's catalogue no longer lists.
     pub(super) delisted: Vec<String>,
-    /// What no alert holds, by the source's type.
+    /// Number of source objects that were not mapped to any alert, by object type.
     pub(super) unmapped: BTreeMap<String, usize>,
 }
 
@@ -51,7 +51,7 @@ impl Tally {
         }
     }
 
-    /// Counts what the node made of an item.
+    /// Records the node's result for one item.
     pub(super) fn record(&mut self, item: &ItemRef, outcome: LineOutcome) {
         match outcome {
             LineOutcome::Created => self.new += 1,
@@ -63,7 +63,7 @@ impl Tally {
                     self.report(item, &format!("kept local changes to {}", kept.join(", ")));
                 }
             }
-            // The alert was ended or is another's: what people decided here stands.
+            // The alert is closed or belongs to another member, so the local state takes precedence.
             LineOutcome::Rejected(problem) if problem.status == 409 => {
                 self.kept += 1;
                 self.reject(item, &format!("not updated: {problem}"), problem.remedy.clone());
@@ -78,7 +78,7 @@ impl Tally {
         self.report(item, problem);
     }
 
-    /// Tells of an item what changes no count.
+    /// Reports a problem with an item without changing any count.
     pub(super) fn warn(&mut self, item: &ItemRef, problem: &str, remedy: &str) {
         self.remedies.insert(remedy.to_owned());
         self.report(item, problem);
@@ -86,7 +86,7 @@ impl Tally {
 
     fn report(&mut self, item: &ItemRef, problem: &str) {
         let (location, id) = (item.location.to_string(), item.external_id.as_str());
-        // A line of our own alerts without an id of its own has one that only this program knows.
+        // NDJSON items without an external ID get a generated `line:` ID, which would mean nothing to the user.
         let label =
             if id.is_empty() || id.starts_with("line:") { location.clone() } else { format!("{location} ({id})") };
         self.bar.suspend(|| print::error(&format!("{label}: {problem}")));

@@ -1,4 +1,5 @@
-//! Files that are imported again whenever they change, so that a daily feed needs no more than its download.
+//! `vatra alert import --watch`: polls files and imports them when they change, so that a feed needs only a download
+//! job.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -14,33 +15,33 @@ use crate::cli::exit::{Exit, usage};
 use crate::cli::print::{self, Printer};
 use crate::cli::target::Target;
 
-/// Most files of a directory that are watched, the newest first.
+/// Maximum number of files watched in a directory. The most recently modified files are chosen.
 const FILES_MAX: usize = 10_000;
-/// Endings of files that are imported from a directory.
+/// Extensions of the files that are imported from a directory.
 const EXTENSIONS: [&str; 4] = ["json", "ndjson", "jsonl", "stix"];
 
-/// What tells whether a file has changed.
+/// File metadata used to detect changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct FileVersion {
     modified: SystemTime,
     bytes: u64,
 }
 
-/// How far a file has come.
+/// Import state of a watched file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum FileState {
-    /// It looked like this last time; it may still be written to.
+    /// The previous poll saw this version. The file may still be being written.
     Seen(FileVersion),
-    /// It was imported as it was then.
+    /// This version has been imported.
     Imported(FileVersion),
 }
 
-/// Looks again and again; ends only when it is stopped.
+/// Polls and imports until the process is terminated.
 pub(super) fn run(args: &ImportArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     if args.file == Path::new("-") {
         return Err(usage("--watch requires a file or a directory, not standard input"));
     }
-    // Wrong options are told at once; a node that does not answer yet is waited for.
+    // Fail immediately on invalid options. This sends no request, so an unreachable node is retried in the loop.
     target.connect()?;
     let mut files: BTreeMap<PathBuf, FileState> = BTreeMap::new();
     let mut is_first = true;
@@ -60,7 +61,9 @@ pub(super) fn run(args: &ImportArgs, target: &Target, out: &mut Printer) -> anyh
     }
 }
 
-/// Files that have changed since they were imported and no longer do, the oldest first.
+/// Returns the files that have changed since their last import and were stable for one poll interval, oldest first.
+///
+/// On the first poll, all files are returned.
 fn due_files(
     path: &Path,
     files: &mut BTreeMap<PathBuf, FileState>,
@@ -99,7 +102,7 @@ fn scan(path: &Path) -> anyhow::Result<BTreeMap<PathBuf, FileVersion>> {
             let file = entry.ok()?.path();
             let is_hidden = file.file_name()?.to_string_lossy().starts_with('.');
             let extension = file.extension()?.to_string_lossy().to_lowercase();
-            // One that has just gone is looked at no more.
+            // Skip files that were deleted after the directory was listed.
             let (is_file, version) = version(&file).ok()?;
             (is_file && !is_hidden && EXTENSIONS.contains(&extension.as_str())).then_some((file, version))
         })
@@ -109,7 +112,7 @@ fn scan(path: &Path) -> anyhow::Result<BTreeMap<PathBuf, FileVersion>> {
     Ok(found.into_iter().collect())
 }
 
-/// Imports a file; `false` if that is to be tried again, because the node did not answer.
+/// Imports one file. Returns `false` if an API request failed and the import should be retried.
 fn import_one(args: &ImportArgs, target: &Target, file: &Path, out: &mut Printer) -> anyhow::Result<bool> {
     let outcome = target.connect().and_then(|api| {
         let (tally, sent) = import_file(args, file, Some(&api))?;
@@ -128,7 +131,7 @@ fn import_one(args: &ImportArgs, target: &Target, file: &Path, out: &mut Printer
         }
         Err(error) => {
             print::error(&format!("{}: {error:#}", file.display()));
-            // What the file itself says wrong stays wrong until it changes.
+            // An error in the file itself would recur, so wait until the file changes.
             Ok(error.downcast_ref::<ApiError>().is_none())
         }
     }
