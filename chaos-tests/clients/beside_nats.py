@@ -1,11 +1,11 @@
-"""Vatra beside NATS JetStream: the same alerts by the same client on the same machine, in turns.
+"""Benchmarks Vatra against NATS JetStream in alternating runs, with the same alerts, client and host.
 
-Three sites each. A client publishes at the first one after the other and waits for each answer; another one follows at the
-second. NATS runs with `sync_interval: always`, the only setting whose answers survive a power cut: leaf nodes, each site
-with a stream of its own that the others take as a source.
+Each system has three sites. For latency, one client publishes sequentially at the first site and waits for each
+acknowledgement, while another subscribes at the second. NATS runs with `sync_interval: always`, the only setting under which
+acknowledged messages survive a power cut. Its sites are leaf nodes, each with its own stream, which the others source.
 
-Then all three sites import in bulk at the same time, until each holds everything. Here NATS runs as it comes, without any
-fsync before its answers; Vatra has no such setting.
+For throughput, all three sites import in bulk concurrently until each stores every alert. Here NATS runs with its default
+setting, which acknowledges without an fsync. Vatra has no such setting.
 """
 
 import argparse
@@ -26,13 +26,13 @@ SITES = ["UA", "LT", "PL"]
 PER_SECOND = 50
 WARM_UP = 100
 WAIT_SECONDS = 30
-# Alerts of one bulk request, and those that a client of NATS sends before it waits for their answers.
+# Alerts per bulk request, and the number that a NATS client sends before it waits for acknowledgements.
 BULK_REQUEST = 5_000
 NATS_WINDOW = 500
 
 
 def alert(number, severity="severe"):
-    """About 700 bytes of JSON; the text differs from alert to alert."""
+    """Returns an alert of about 700 bytes of JSON. The text varies with `number`."""
     words = " ".join(f"{word}-{number * 7919 % (word + 97)}" for word in range(120))
     return json.dumps({"title": title(number), "severity": severity, "kind": "outage", "sectors": ["energy"],
                        "tlp": "green", "body": words[:540]}).encode()
@@ -42,14 +42,14 @@ def title(number):
     return f"Abnormal traffic at substation {number}"
 
 
-def in_groups(numbers, size):
-    """Alerts of a bulk import as JSON, so many together. One in a hundred is severe."""
+def alert_batches(numbers, size):
+    """Returns JSON alerts for a bulk import in batches of `size`. One alert in a hundred is severe."""
     texts = [alert(number, "minor" if number % 100 else "severe") for number in numbers]
     return [texts[first:first + size] for first in range(0, len(texts), size)]
 
 
 def free_ports(count):
-    """The first of so many free ports in a row."""
+    """Returns the first of `count` consecutive free ports."""
     for first in range(21_000, 60_000, 100):
         probes = [socket.socket() for _ in range(count)]
         try:
@@ -61,24 +61,24 @@ def free_ports(count):
         finally:
             for probe in probes:
                 probe.close()
-    raise SystemExit("there are no free ports")
+    raise SystemExit("no free port range found")
 
 
-def until(what, holds):
-    end = time.monotonic() + WAIT_SECONDS
-    while not holds():
-        if time.monotonic() > end:
-            raise SystemExit(f"not within {WAIT_SECONDS} s: {what}")
+def until(description, condition):
+    deadline = time.monotonic() + WAIT_SECONDS
+    while not condition():
+        if time.monotonic() > deadline:
+            raise SystemExit(f"timed out after {WAIT_SECONDS} s waiting for: {description}")
         time.sleep(0.02)
 
 
 def run(*command):
     process = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
-    atexit.register(end, process)
+    atexit.register(kill, process)
     return process
 
 
-def end(process):
+def kill(process):
     process.kill()
     process.wait()
 
@@ -100,7 +100,7 @@ def connect(port):
 
 
 class HttpClient:
-    """As much of HTTP as it takes: the library of Python spends more time on an answer than a node does."""
+    """Minimal HTTP client. Python's standard client spends more time on a response than the node does."""
 
     def __init__(self, port, token):
         self.socket, self.lines = connect(port)
@@ -115,22 +115,22 @@ class HttpClient:
                 length = int(line.split()[1])
         return status, length
 
-    def ask(self, method, path, body=b""):
+    def request(self, method, path, body=b""):
         status, length = self.send(method, path, body)
-        answer = json.loads(self.lines.read(length))
+        response = json.loads(self.lines.read(length))
         if status not in (b"200", b"201"):
-            raise SystemExit(f"the node answered {status}: {answer}")
-        return answer
+            raise SystemExit(f"the node returned {status}: {response}")
+        return response
 
 
 class Vatra:
-    def __init__(self, program, home):
+    def __init__(self, binary, home):
         self.port = free_ports(2 * len(SITES))
-        subprocess.run([program, "lab", "new", "--members", ",".join(SITES), "--dir", f"{home}/lab",
+        subprocess.run([binary, "lab", "new", "--members", ",".join(SITES), "--dir", f"{home}/lab",
                         "--base-port", str(self.port)], check=True, stdout=subprocess.DEVNULL,
                        stderr=subprocess.DEVNULL)
         self.nodes = [f"{home}/lab/{site.lower()}-1" for site in SITES]
-        self.processes = [run(program, "node", "run", "--dir", node) for node in self.nodes]
+        self.processes = [run(binary, "node", "run", "--dir", node) for node in self.nodes]
         self.publisher = [self.connect(index) for index in range(len(SITES))][0]
 
     def token(self, index):
@@ -145,18 +145,18 @@ class Vatra:
                 client = client or HttpClient(self.port + 2 * index + 1, self.token(index))
             except OSError:
                 return False
-            members = client.ask("GET", "/api/v1/status")["members"]
-            return sum(member["standing"] == "linked" for member in members) == len(SITES) - 1
+            members = client.request("GET", "/api/v1/status")["members"]
+            return sum(member["reachability"] == "linked" for member in members) == len(SITES) - 1
 
         until("all nodes are linked", is_up)
         return client
 
     def publish(self, text):
-        self.publisher.ask("POST", "/api/v1/alerts", text)
+        self.publisher.request("POST", "/api/v1/alerts", text)
 
     def prepare_bulk(self, index, numbers):
-        """What imports these alerts at a site when it is called."""
-        bodies = [b"\n".join(group) for group in in_groups(numbers, BULK_REQUEST)]
+        """Returns a function that imports the given alerts at site `index`."""
+        bodies = [b"\n".join(group) for group in alert_batches(numbers, BULK_REQUEST)]
         headers = {"Authorization": f"Bearer {self.token(index)}", "Content-Type": "application/x-ndjson"}
 
         def send():
@@ -167,8 +167,8 @@ class Vatra:
 
         return send
 
-    def held(self, index):
-        return HttpClient(self.port + 2 * index + 1, self.token(index)).ask("GET", "/api/v1/status")["alerts"]
+    def stored_count(self, index):
+        return HttpClient(self.port + 2 * index + 1, self.token(index)).request("GET", "/api/v1/status")["alerts"]
 
     def follow(self, arrived):
         client = self.connect(1)
@@ -184,16 +184,16 @@ class Vatra:
 
 
 class NatsClient:
-    """As much of the protocol of NATS as it takes."""
+    """Minimal NATS protocol client."""
 
     def __init__(self, port):
         self.socket, self.lines = connect(port)
-        # Leaf nodes pass subjects on: each client needs one of its own.
-        self.answers = b"answers.%d" % id(self)
-        self.socket.sendall(b'CONNECT {"verbose":false,"headers":true,"no_responders":true}\r\nSUB %s 1\r\n' % self.answers)
+        # Leaf nodes forward subjects, so each client needs a unique reply subject.
+        self.inbox = b"answers.%d" % id(self)
+        self.socket.sendall(b'CONNECT {"verbose":false,"headers":true,"no_responders":true}\r\nSUB %s 1\r\n' % self.inbox)
 
-    def send(self, subject, payload, answer_to=b""):
-        head = b"PUB " + subject.encode() + b" " + answer_to
+    def send(self, subject, payload, reply_to=b""):
+        head = b"PUB " + subject.encode() + b" " + reply_to
         self.socket.sendall(b"%s %d\r\n%s\r\n" % (head, len(payload), payload))
 
     def receive(self):
@@ -208,13 +208,13 @@ class NatsClient:
             elif not line or line.startswith(b"-ERR"):
                 raise SystemExit(f"NATS: {line!r}")
 
-    def ask(self, subject, question=b""):
-        self.send(subject, question, self.answers)
+    def request(self, subject, payload=b""):
+        self.send(subject, payload, self.inbox)
         return json.loads(self.receive() or b"null")
 
 
 class Nats:
-    def __init__(self, program, home, sync="always"):
+    def __init__(self, binary, home, sync="always"):
         self.port = free_ports(len(SITES) + 1)
         hub = f"127.0.0.1:{self.port + len(SITES)}"
         self.processes = []
@@ -224,16 +224,16 @@ class Nats:
             config.write_text(
                 f'server_name: {site}\nlisten: "127.0.0.1:{self.port + index}"\nleafnodes {{ {leaf} }}\n'
                 f'jetstream {{ domain: {site}, store_dir: "{home}/{site}", sync_interval: "{sync}" }}\n')
-            self.processes.append(run(program, "-c", config))
+            self.processes.append(run(binary, "-c", config))
         self.clients = [self.connect(index) for index in range(len(SITES))]
         for site, client in zip(SITES, self.clients):
-            self.make(client, {"name": "own", "subjects": [f"alerts.{site}"]})
+            self.create_stream(client, {"name": "own", "subjects": [f"alerts.{site}"]})
         for client in self.clients:
-            until("the sites reach each other", lambda: all(client.ask(f"$JS.{site}.API.INFO") for site in SITES))
+            until("the sites reach each other", lambda: all(client.request(f"$JS.{site}.API.INFO") for site in SITES))
         for site, client in zip(SITES, self.clients):
             others = [other for other in SITES if other != site]
             sources = [{"name": "own", "external": {"api": f"$JS.{other}.API", "deliver": ""}} for other in others]
-            self.make(client, {"name": "others", "sources": sources})
+            self.create_stream(client, {"name": "others", "sources": sources})
         self.publisher = self.clients[0]
 
     def connect(self, index):
@@ -247,50 +247,50 @@ class Nats:
             except OSError:
                 return False
 
-        until("the servers of NATS listen", is_up)
+        until("the NATS servers are listening", is_up)
         return client
 
-    def make(self, client, stream):
+    def create_stream(self, client, stream):
         fixed = {"storage": "file", "retention": "limits", "discard": "old", "max_consumers": -1, "max_msgs": -1,
                  "max_bytes": -1, "max_age": 0, "num_replicas": 1}
-        answer = client.ask(f"$JS.API.STREAM.CREATE.{stream['name']}", json.dumps(fixed | stream).encode())
-        if "error" in answer:
-            raise SystemExit(f"NATS: {answer['error']}")
+        response = client.request(f"$JS.API.STREAM.CREATE.{stream['name']}", json.dumps(fixed | stream).encode())
+        if "error" in response:
+            raise SystemExit(f"NATS: {response['error']}")
 
     def publish(self, text):
-        answer = self.publisher.ask(f"alerts.{SITES[0]}", text)
-        if "error" in answer:
-            raise SystemExit(f"NATS: {answer['error']}")
+        response = self.publisher.request(f"alerts.{SITES[0]}", text)
+        if "error" in response:
+            raise SystemExit(f"NATS: {response['error']}")
 
     def prepare_bulk(self, index, numbers):
-        """What imports these alerts at a site when it is called."""
+        """Returns a function that imports the given alerts at site `index`."""
         client = NatsClient(self.port + index)
-        head = b"PUB alerts.%s %s " % (SITES[index].encode(), client.answers)
+        head = b"PUB alerts.%s %s " % (SITES[index].encode(), client.inbox)
         groups = [(len(group), b"".join(b"%s%d\r\n%s\r\n" % (head, len(text), text) for text in group))
-                  for group in in_groups(numbers, NATS_WINDOW)]
+                  for group in alert_batches(numbers, NATS_WINDOW)]
 
         def send():
-            unanswered = 0
+            unacknowledged = 0
             for count, messages in groups:
                 client.socket.sendall(messages)
-                unanswered += count
-                # Each answer ends a JSON object. The next group is on its way before the last is answered.
-                while unanswered > NATS_WINDOW:
-                    unanswered -= client.lines.read1(1 << 16).count(b"}")
+                unacknowledged += count
+                # Count one closing brace per acknowledgement. The next batch is sent before the previous one is acknowledged.
+                while unacknowledged > NATS_WINDOW:
+                    unacknowledged -= client.lines.read1(1 << 16).count(b"}")
 
         return send
 
-    def held(self, index):
-        streams = (self.clients[index].ask(f"$JS.API.STREAM.INFO.{name}") for name in ("own", "others"))
+    def stored_count(self, index):
+        streams = (self.clients[index].request(f"$JS.API.STREAM.INFO.{name}") for name in ("own", "others"))
         return sum(stream["state"]["messages"] for stream in streams)
 
     def follow(self, arrived):
         client = NatsClient(self.port + 1)
         consumer = {"deliver_subject": "arrivals", "deliver_policy": "new", "ack_policy": "none"}
-        question = json.dumps({"stream_name": "others", "config": consumer}).encode()
-        answer = client.ask("$JS.API.CONSUMER.CREATE.others", question)
-        if "error" in answer:
-            raise SystemExit(f"NATS: {answer['error']}")
+        payload = json.dumps({"stream_name": "others", "config": consumer}).encode()
+        response = client.request("$JS.API.CONSUMER.CREATE.others", payload)
+        if "error" in response:
+            raise SystemExit(f"NATS: {response['error']}")
         client.socket.sendall(b"SUB arrivals 2\r\n")
 
         def read():
@@ -303,9 +303,9 @@ class Nats:
 
 
 def measure(system, alerts):
-    arrived, sent, answered = {}, {}, []
+    arrived, sent, ack_latencies = {}, {}, []
     system.follow(arrived)
-    # Made before the clock starts: the client's work is not the servers'.
+    # Generate the alerts before timing starts, so that client work is not measured.
     texts = [alert(number) for number in range(WARM_UP + alerts + 1)]
     system.publish(texts[0])
     until("the first alert arrives", lambda: title(0) in arrived)
@@ -318,16 +318,16 @@ def measure(system, alerts):
         begin = time.perf_counter()
         system.publish(texts[number])
         if number > WARM_UP:
-            answered.append(time.perf_counter() - begin)
+            ack_latencies.append(time.perf_counter() - begin)
             sent[title(number)] = begin
     until("all alerts arrive", lambda: all(key in arrived for key in sent))
     cpu = sum(map(cpu_seconds, system.processes)) - cpu
     delivered = [arrived[key] - begin for key, begin in sent.items()]
     return {
-        ("published until acknowledged, p50", "ms"): statistics.median(answered) * 1e3,
-        ("published until delivered at another site, p50", "ms"): statistics.median(delivered) * 1e3,
-        ("published until delivered at another site, p99", "ms"): statistics.quantiles(delivered, n=100)[98] * 1e3,
-        ("processor for each alert, all sites", "ms"): cpu / alerts * 1e3,
+        ("publish to acknowledgement, p50", "ms"): statistics.median(ack_latencies) * 1e3,
+        ("publish to delivery at another site, p50", "ms"): statistics.median(delivered) * 1e3,
+        ("publish to delivery at another site, p99", "ms"): statistics.quantiles(delivered, n=100)[98] * 1e3,
+        ("CPU time per alert, all sites", "ms"): cpu / alerts * 1e3,
     }
 
 
@@ -338,15 +338,15 @@ def measure_bulk(system, alerts):
     with concurrent.futures.ThreadPoolExecutor(len(SITES)) as threads:
         for sent in [threads.submit(send) for send in senders]:
             sent.result()
-    until("every site holds all alerts", lambda: all(system.held(index) == alerts for index in sites))
+    until("every site stores all alerts", lambda: all(system.stored_count(index) == alerts for index in sites))
     return {
-        ("held by all three sites", "k/s"): alerts / (time.perf_counter() - begin) / 1e3,
-        ("peak memory of a site", "MB"): max(map(peak_bytes, system.processes)) / 1e6,
+        ("throughput, stored at all three sites", "k/s"): alerts / (time.perf_counter() - begin) / 1e3,
+        ("peak memory per site", "MB"): max(map(peak_bytes, system.processes)) / 1e6,
     }
 
 
 def compare(title, runs, starts, measure):
-    """Measures NATS and Vatra in turns, each time anew, and prints the medians."""
+    """Measures NATS and Vatra alternately, with fresh instances for each run, and prints the medians."""
     results = {name: [] for name in starts}
     for run in range(1, runs + 1):
         for name, start in starts.items():
@@ -355,33 +355,33 @@ def compare(title, runs, starts, measure):
                 system = start(home)
                 results[name].append(measure(system))
                 for process in system.processes:
-                    end(process)
+                    kill(process)
     print(f"\nMedians of {runs} runs, {title}")
-    print(f"{'':48}{'NATS':>7}{'Vatra':>11}{'ratio':>12}   ratios of the runs")
+    print(f"{'':48}{'NATS':>7}{'Vatra':>11}{'ratio':>12}   range of ratios")
     for figure in results["Vatra"][0]:
         nats, ours = ([run[figure] for run in results[name]] for name in ("NATS", "Vatra"))
         ratios = [one / other for one, other in zip(ours, nats)]
-        (what, unit), nats, ours = figure, statistics.median(nats), statistics.median(ours)
-        print(f"{what:48}{nats:7.2f} {unit:3}{ours:7.2f} {unit:3}{ours / nats:7.2f}x   {min(ratios):.2f} to {max(ratios):.2f}")
+        (label, unit), nats, ours = figure, statistics.median(nats), statistics.median(ours)
+        print(f"{label:48}{nats:7.2f} {unit:3}{ours:7.2f} {unit:3}{ours / nats:7.2f}x   {min(ratios):.2f} to {max(ratios):.2f}")
     print()
 
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--vatra", required=True, help="the program of Vatra, a release build")
-    parser.add_argument("--nats", required=True, help="the server of NATS")
-    parser.add_argument("--runs", type=int, default=3, help="how often each is measured")
-    parser.add_argument("--alerts", type=int, default=1_000, help="single alerts of each run; 0 leaves them out")
-    parser.add_argument("--bulk", type=int, default=100_000, help="alerts of each bulk import; 0 leaves it out")
-    order = parser.parse_args()
-    vatra = {"Vatra": lambda home: Vatra(order.vatra, home)}
-    if order.alerts:
-        compare(f"{PER_SECOND} alerts of 700 bytes a second, each durable before its answer", order.runs,
-                {"NATS": lambda home: Nats(order.nats, home)} | vatra, lambda system: measure(system, order.alerts))
-    if order.bulk:
-        compare(f"{order.bulk:,} alerts in bulk, NATS without fsync", order.runs,
-                {"NATS": lambda home: Nats(order.nats, home, sync="2m")} | vatra,
-                lambda system: measure_bulk(system, order.bulk))
+    parser.add_argument("--vatra", required=True, help="path to a release build of vatra")
+    parser.add_argument("--nats", required=True, help="path to nats-server")
+    parser.add_argument("--runs", type=int, default=3, help="number of runs per system")
+    parser.add_argument("--alerts", type=int, default=1_000, help="alerts per latency run; 0 skips the latency benchmark")
+    parser.add_argument("--bulk", type=int, default=100_000, help="alerts per bulk import; 0 skips the bulk benchmark")
+    args = parser.parse_args()
+    vatra = {"Vatra": lambda home: Vatra(args.vatra, home)}
+    if args.alerts:
+        compare(f"{PER_SECOND} alerts/s of 700 bytes, each durable before it is acknowledged", args.runs,
+                {"NATS": lambda home: Nats(args.nats, home)} | vatra, lambda system: measure(system, args.alerts))
+    if args.bulk:
+        compare(f"{args.bulk:,} alerts in bulk, NATS without fsync", args.runs,
+                {"NATS": lambda home: Nats(args.nats, home, sync="2m")} | vatra,
+                lambda system: measure_bulk(system, args.bulk))
 
 
 if __name__ == "__main__":

@@ -1,38 +1,41 @@
-"""What schemathesis checks beside its own rules; loaded by schemathesis.toml."""
+"""Custom schemathesis check, loaded by schemathesis.toml."""
 
 import schemathesis
 from schemathesis.specs.openapi.checks import positive_data_acceptance
 
-# Rules that a schema cannot say. A refusal for one of them is no fault of the description.
+# Messages of validation rules that JSON Schema cannot express. These rejections do not indicate an error in the OpenAPI document.
 BEYOND_SCHEMAS = (
-    "repeats ",  # elements that are the same by their key
-    "is before ",  # an end and its beginning
-    "names no time zone",
-    "does not contain UA",  # the owner is one of the writers
-    "is above 0 for a not-seen",
-    "needs readers",  # a label that needs an audience
-    "no member or group of the charter",
+    "is a duplicate of ",  # elements with the same key
+    "is before ",  # an end time before its start time
+    "is not a known time zone",
+    "must include UA",  # the owner must be one of the writers
+    "must be 0 when kind is not-seen",
+    "is required when tlp is",  # a TLP label that requires an audience
+    "audience must not be empty",
+    "not a member or group in the charter",
     "is not in the audience",
     "cannot be stricter than green",
-    "needs seq",
-    "needs log",
-    "is not the one in the address",
-    "was changed since",  # If-Match
-    "one change holds",  # all fields together
-    "is not one that a page of this route gave",
+    "seq is required",
+    "log is required",
+    "does not match the id in the path",
+    "has been modified",  # If-Match
+    "has changed since this event",
+    "the maximum per change is",  # combined size of all fields
+    "invalid cursor",
     "is larger than",
-    "was used for other content",  # Idempotency-Key
-    "If-Match is",  # schemathesis loses the quotes of the pattern
+    "by must be at most",
+    "was already used with different content",  # Idempotency-Key
+    "If-Match must be",  # schemathesis drops the quotes in the pattern
 )
 
 
 @schemathesis.check
-def accepts_what_it_describes(ctx, response, case):
-    """A request that the description allows is refused only for what no schema can say."""
+def accepts_valid_requests(ctx, response, case):
+    """Checks that a schema-valid request is rejected only for a rule that the schema cannot express."""
     if response.status_code in (400, 409, 412, 413, 422):
         detail = response.json().get("detail", "")
-        # To JSON Schema 5.0 is an integer.
-        is_fraction = "a whole number" in detail and detail.endswith(".0")
+        # JSON Schema treats 5.0 as an integer, but the node does not.
+        is_fraction = "integer" in detail and detail.endswith(".0")
         if is_fraction or any(rule in detail for rule in BEYOND_SCHEMAS):
             return None
     return positive_data_acceptance(ctx, response, case)

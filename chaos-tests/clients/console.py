@@ -1,7 +1,9 @@
-"""Two desks at work in a real browser: each has the console of its own node open.
+"""End-to-end test of the console: two browsers, each signed in to a different node.
 
-Usage: console.py CHROMIUM CHROMEDRIVER URL TOKEN URL TOKEN; the nodes belong to two members and are linked.
-Prints nothing when all went well; otherwise the step, what was waited for, and the text of the page.
+Usage: console.py CHROMIUM CHROMEDRIVER URL TOKEN URL TOKEN
+
+The nodes must belong to the members UA and LT and be linked. Prints nothing on success. On failure, prints the step, the
+condition that timed out and the text of the page.
 """
 
 import http.server
@@ -17,16 +19,16 @@ browser, desks = sys.argv[1:3], sys.argv[3:]
 
 def publish_and_acknowledge(ua, lt):
     lt.press("p")
-    lt.until("form whose title has the focus", lambda: lt.run("return document.activeElement.name") == "title")
+    lt.until("focus on the title field", lambda: lt.run("return document.activeElement.name") == "title")
     lt.press("Gateways down <b>now</b>")
     for choice in ("[name=severity][value=extreme]", "[name=tlp][value=green]"):
         lt.run("document.querySelector(arguments[0]).click()", choice)
-    lt.find(".several label", "energy").click()
+    lt.find(".checkboxes label", "Energy").click()
     lt.run("document.querySelector('.publish details').open = true")
     lt.find("[name=countries]").send_keys("PL, XX9", Keys.CONTROL, Keys.ENTER)
 
-    # The refusal stands at its field, and nothing typed is lost, not even by a reload.
-    lt.find("[data-field=countries] .problem", "not a country code")
+    # The validation error appears beside its field, and the draft survives a reload.
+    lt.find("[data-field=countries] .problem", "XX9")
     lt.browser.refresh()
     lt.find("[name=countries]")
     assert lt.value("[name=title]") == "Gateways down <b>now</b>"
@@ -40,10 +42,10 @@ def publish_and_acknowledge(ua, lt):
     ua.find("dialog[open]")
     ua.press(Keys.ENTER)
     ua.gone("dialog[open]")
-    lt.find(".answers tr", "acknowledged")
+    lt.find(".responses tbody tr", "Acknowledged")
 
 
-def arrivals_wait_while_a_row_is_chosen(ua, lt):
+def new_alerts_are_deferred_while_a_row_is_selected(ua, lt):
     new = lt.publish("Second substation lost")
     ua.find(".arrivals", "1 new")
     assert not ua.browser.find_elements(By.CSS_SELECTOR, f'tr[data-id="{new}"]')
@@ -59,43 +61,43 @@ def drill_and_conflict(ua, lt):
     ua.find("form.drill")
     ua.run("document.querySelectorAll('form.drill input[type=checkbox]').forEach(box => box.click())")
     ua.find("form.drill [name=reason]").send_keys("exercise", Keys.ENTER)
-    ua.find("section.drill", "Drill under way")
-    ua.find("#conditions", "is alone")
+    ua.find("section.drill", "Drill in progress")
+    ua.find("#status-bar", "is isolated")
 
     ua.call("PATCH", f"/alerts/{shared}", {"title": "Signals halt trains around Lviv"})
     lt.call("PATCH", f"/alerts/{shared}", {"title": "Signals halt trains; sender found"})
     alone = ua.publish("Published while alone")
     ua.go(f"#/alert/{alone}")
-    ua.find(".call", "does not have it")
+    ua.find(".call", "Not delivered to")
     ua.go("#/mesh")
-    ua.find("section.drill button", "Heal now").click()
-    ua.find("#conditions", "1 of 1")
+    ua.find("section.drill button", "End drill").click()
+    ua.find("#status-bar", "1 of 1")
 
     ua.go(f"#/alert/{shared}")
     ua.find(".conflict", "Lviv")
-    ua.check_access("an alert with a conflict")
-    ua.find('button[aria-label^="Settle title"]').click()
+    ua.check_accessibility("an alert with a conflict")
+    ua.find('button[aria-label^="Use this value for Title"]').click()
     ua.gone(".conflicts")
-    lt.until("end of the conflict", lambda: not lt.call("GET", f"/alerts/{shared}").get("conflicts"))
+    lt.until("resolution of the conflict", lambda: not lt.call("GET", f"/alerts/{shared}").get("conflicts"))
     return shared
 
 
-def update_that_another_crossed(ua, lt, shared):
+def concurrent_edit_keeps_the_draft(ua, lt, shared):
     ua.press("u")
     ua.find("[name=body]").send_keys("What we know.")
     lt.call("PATCH", f"/alerts/{shared}", {"severity": "severe"})
     ua.find(".notice", "was changed while")
     ua.find("[name=body]").send_keys(Keys.CONTROL, Keys.ENTER)
-    ua.find(".notice", "Severity is now")
+    ua.find(".notice", "Severity changed to “Severe”")
     assert ua.value("[name=body]") == "What we know."
     ua.find("[name=body]").send_keys(Keys.CONTROL, Keys.ENTER)
     ua.find(".prose", "What we know.")
-    ua.find(".acts button", "Resolve").click()
+    ua.find(".actions button", "Resolve").click()
     ua.find("#reason").send_keys("over", Keys.ENTER)
-    ua.find(".acts", "It holds no more")
+    ua.find(".actions", "No longer active: Resolved")
 
 
-def a_restricted_alert_names_its_readers(ua, lt):
+def sealed_alert_shows_its_recipients(ua, lt):
     def choose(*choices):
         for choice in choices:
             ua.run("document.querySelector(arguments[0]).click()", choice)
@@ -103,42 +105,42 @@ def a_restricted_alert_names_its_readers(ua, lt):
     ua.go("#/publish")
     ua.find("[name=title]").send_keys("Insider at the dispatch centre")
     choose("[name=severity][value=minor]", "[name=tlp][value=red]", "[name=sectors][value=energy]")
-    ua.find(".publish", "Choose for whom it is sealed")
+    ua.find(".publish", "Select the recipients")
     choose("[name=audience][value=LT]")
     ua.find(".publish .sealed", "LT UA")
     ua.find("[name=title]").send_keys(Keys.CONTROL, Keys.ENTER)
     ua.find("dialog[open]", "cannot be recalled")
-    ua.find("dialog button", "Send it to them").click()
+    ua.find("dialog button", "Send alert").click()
     ua.find("h1", "Insider at the dispatch centre")
     lt.go(ua.run("return location.hash"))
     lt.find(".sealed", "LT UA")
-    lt.check_access("a sealed alert")
+    lt.check_accessibility("a sealed alert")
 
-    ua.find(".acts button", "Other readers").click()
+    ua.find(".actions button", "Change recipients").click()
     ua.find("dialog[open]")
-    ua.check_access("the choice of other readers")
+    ua.check_accessibility("the readdress dialog")
     choose("dialog [name=tlp][value=amber]")
-    ua.find("dialog button", "Replace the alert").click()
+    ua.find("dialog button", "Replace alert").click()
     ua.gone("dialog[open]")
-    lt.find("a.button", "To the newer version").click()
+    lt.find("a.button", "View newer version").click()
     lt.find("main", "TLP:AMBER")
 
 
-def quiet_hours_spare_all_but_flash_alerts(ua, lt):
+def quiet_hours_suppress_only_non_flash_alerts(ua, lt):
     ua.go("#/board")
     ua.find("tr[data-id]")
-    # What the browser would show is written down instead.
+    # Record notifications instead of showing them.
     ua.run("""window.shown = [];
         window.Notification = class { static permission = 'granted'; constructor(title, { body }) { shown.push(body); } };""")
     ua.find("header button", "larm").click()
-    for words in ("for each new flash alert", "for other alerts"):
-        ua.find("dialog label.check", f"A notification {words}").click()
+    for kind in ("flash", "other"):
+        ua.find("dialog label.check", f"Show a notification for {kind} alerts").click()
 
-    def choose_hours(first, last):
-        """Quiet from so many hours after now until so many."""
+    def set_quiet_hours(first, last):
+        """Sets the quiet hours. Both arguments are offsets from now, in hours."""
         ua.run(
             """const hour = after => new Date(Date.now() + after * 3600000).toTimeString().slice(0, 5);
-            for (const [label, after] of [['Quiet from', arguments[0]], ['Quiet until', arguments[1]]]) {
+            for (const [label, after] of [['Start of quiet hours', arguments[0]], ['End of quiet hours', arguments[1]]]) {
                 const field = document.querySelector(`dialog [aria-label="${label}"]`);
                 field.value = hour(after);
                 field.dispatchEvent(new Event('change'));
@@ -147,26 +149,26 @@ def quiet_hours_spare_all_but_flash_alerts(ua, lt):
             last,
         )
 
-    def shown_of(*titles):
+    def notified_titles(*titles):
         for title, severity in zip(titles, ("minor", "severe")):
             lt.publish(title, severity=severity)
-        # Alerts are told in their order: with the last all are.
+        # Notifications arrive in order, so the last one implies that all have been processed.
         ua.until(f"notification of {titles[-1]}", lambda: titles[-1] in ua.run("return shown"))
         return [title for title in titles if title in ua.run("return shown")]
 
-    choose_hours(-1, 1)
-    assert shown_of("Slow mail", "Grid down") == ["Grid down"]
-    choose_hours(2, 3)
-    assert shown_of("Slow web", "Port closed") == ["Slow web", "Port closed"]
+    set_quiet_hours(-1, 1)
+    assert notified_titles("Slow mail", "Grid down") == ["Grid down"]
+    set_quiet_hours(2, 3)
+    assert notified_titles("Slow web", "Port closed") == ["Slow web", "Port closed"]
     raised = lt.publish("Slow radio", severity="minor")
     lt.call("PATCH", f"/alerts/{raised}", {"severity": "extreme"})
-    ua.until("second notification of what became grave", lambda: ua.run("return shown").count("Slow radio") == 2)
+    ua.until("a second notification after the severity was raised", lambda: ua.run("return shown").count("Slow radio") == 2)
     ua.press(Keys.ESCAPE)
     ua.gone("dialog[open]")
 
 
-def more_tabs_than_connections_leave_room_for_alerts(ua, lt):
-    """Browsers open six connections to a node, and each tab follows it."""
+def many_tabs_do_not_exhaust_connections(ua, lt):
+    """Browsers allow six connections per host, and each tab opens an event stream."""
     first = ua.browser.current_window_handle
     for _ in range(7):
         ua.browser.switch_to.new_window("tab")
@@ -177,49 +179,49 @@ def more_tabs_than_connections_leave_room_for_alerts(ua, lt):
     for tab in [tab for tab in ua.browser.window_handles if tab != first]:
         ua.browser.switch_to.window(tab)
         ua.find(f'tr[data-id="{new}"]')
-        assert "does not answer" not in ua.run("return document.body.innerText")
+        assert "has not responded" not in ua.run("return document.body.innerText")
         ua.browser.close()
-    # The pointer rests on this board, which therefore does not move by itself.
+    # The pointer is over this board, so new alerts are deferred.
     ua.browser.switch_to.window(first)
     ua.find(".arrivals", "new")
     ua.press("n")
     ua.find(f'tr[data-id="{new}"]')
 
 
-class Stranger(http.server.BaseHTTPRequestHandler):
-    """A page of somebody else."""
+class OtherOrigin(http.server.BaseHTTPRequestHandler):
+    """Serves a page from another origin."""
 
     def do_GET(self):
         self.send_response(200)
         self.send_header("Content-Type", "text/html")
         self.end_headers()
-        self.wfile.write(b"<!doctype html><title>A stranger's page</title>")
+        self.wfile.write(b"<!doctype html><title>Another origin</title>")
 
     def log_message(self, *_):
         pass
 
 
-def a_page_elsewhere_neither_reads_nor_writes(ua):
-    """Not even if it has got hold of the token."""
-    server = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Stranger)
+def cross_origin_page_cannot_read_or_write(ua):
+    """A page from another origin has no access, even with a valid token."""
+    server = http.server.ThreadingHTTPServer(("127.0.0.1", 0), OtherOrigin)
     threading.Thread(target=server.serve_forever, daemon=True).start()
     before = ua.call("GET", "/alerts?limit=1")["total"]
     ua.browser.get(f"http://127.0.0.1:{server.server_port}/")
-    answers = ua.browser.execute_async_script(
+    responses = ua.browser.execute_async_script(
         """const [url, token, done] = arguments;
         const draft = JSON.stringify({title: 'x', severity: 'minor', kind: 'outage', sectors: ['energy'], tlp: 'green'});
         const headers = {Authorization: `Bearer ${token}`};
-        const told = answer => answer.text().then(text => `${answer.type} ${answer.status} ${text}`);
-        const ask = options => fetch(`${url}/api/v1/alerts`, options).then(told, () => 'refused');
+        const describe = response => response.text().then(text => `${response.type} ${response.status} ${text}`);
+        const attempt = options => fetch(`${url}/api/v1/alerts`, options).then(describe, () => 'blocked');
         const frame = document.body.appendChild(document.createElement('iframe'));
-        frame.onload = () => Promise.all([ask({headers}), ask({headers, method: 'POST', body: draft}),
-            ask({mode: 'no-cors', method: 'POST', body: draft}), ask({mode: 'no-cors'})]).then(done);
+        frame.onload = () => Promise.all([attempt({headers}), attempt({headers, method: 'POST', body: draft}),
+            attempt({mode: 'no-cors', method: 'POST', body: draft}), attempt({mode: 'no-cors'})]).then(done);
         frame.src = url;""",
         ua.url,
         ua.token,
     )
-    # The last two may be sent, but without the token, and the page learns nothing of the answer.
-    assert answers == ["refused", "refused", "opaque 0 ", "opaque 0 "], answers
+    # The no-cors requests may be sent, but they carry no token and their responses are opaque.
+    assert responses == ["blocked", "blocked", "opaque 0 ", "opaque 0 "], responses
     assert ua.call("GET", "/alerts?limit=1")["total"] == before
     frame = ua.browser.find_element(By.TAG_NAME, "iframe")
     ua.browser.switch_to.frame(frame)
@@ -227,22 +229,22 @@ def a_page_elsewhere_neither_reads_nor_writes(ua):
     server.shutdown()
 
 
-def an_exercise_stands_apart(ua, lt):
+def exercise_alerts_are_kept_separate(ua, lt):
     ua.call("POST", "/exercises", {"name": "lantern", "members": ["LT"], "until": "2100-01-01T00:00:00Z"})
     lt.go("#/mesh")
     lt.until("the exercise", lambda: lt.run("return import('/js/state.js').then(state => state.exercises().length)"))
     lt.go("#/publish")
-    lt.find("[name=title]").send_keys("Played blackout")
+    lt.find("[name=title]").send_keys("Simulated blackout")
     for choice in ("[name=exercise][value=LANTERN]", "[name=severity][value=extreme]", "[name=tlp][value=green]"):
         lt.run("document.querySelector(arguments[0]).click()", choice)
-    lt.find(".several label", "energy").click()
+    lt.find(".checkboxes label", "Energy").click()
     lt.find("button.send", "Publish EXERCISE").click()
     lt.find(".alert .exercise-band", "Nothing on this page is real")
-    lt.check_access("alert of an exercise")
+    lt.check_accessibility("an exercise alert")
     ua.go("#/board")
-    ua.until("its row", lambda: ua.press("n") or "EXERCISE Played" in ua.run("return document.body.textContent"))
+    ua.until("its row", lambda: ua.press("n") or "EXERCISE Simulated" in ua.run("return document.body.textContent"))
     assert not ua.run("return document.querySelector('tr.exercise ~ tr[data-id]:not(.exercise)')")
-    assert not ua.run("return import('/js/state.js').then(state => state.waitingForUs().some(alert => alert.exercise))")
+    assert not ua.run("return import('/js/state.js').then(state => state.unacknowledgedFlashAlerts().some(alert => alert.exercise))")
 
 
 def every_view_is_accessible(ua):
@@ -251,7 +253,7 @@ def every_view_is_accessible(ua):
         for view, part in (("board", "tr[data-id]"), ("mesh", "form.drill"), ("roster", "h1"), ("publish", "[name=title]")):
             ua.go(f"#/{view}")
             ua.find(part)
-            ua.check_access(f"{view} ({theme})")
+            ua.check_accessibility(f"{view} ({theme})")
 
 
 ua, lt = Desk(browser, *desks[:2], "dark"), Desk(browser, *desks[2:], "light")
@@ -259,20 +261,20 @@ try:
     ua.sign_in()
     lt.sign_in()
     publish_and_acknowledge(ua, lt)
-    arrivals_wait_while_a_row_is_chosen(ua, lt)
+    new_alerts_are_deferred_while_a_row_is_selected(ua, lt)
     shared = drill_and_conflict(ua, lt)
-    update_that_another_crossed(ua, lt, shared)
-    quiet_hours_spare_all_but_flash_alerts(ua, lt)
-    more_tabs_than_connections_leave_room_for_alerts(ua, lt)
-    a_restricted_alert_names_its_readers(ua, lt)
-    an_exercise_stands_apart(ua, lt)
+    concurrent_edit_keeps_the_draft(ua, lt, shared)
+    quiet_hours_suppress_only_non_flash_alerts(ua, lt)
+    many_tabs_do_not_exhaust_connections(ua, lt)
+    sealed_alert_shows_its_recipients(ua, lt)
+    exercise_alerts_are_kept_separate(ua, lt)
     every_view_is_accessible(ua)
     for desk in (ua, lt):
-        # Answers of 4xx are logged by the browser itself; the page's own faults and breaches of its policy are not wanted.
+        # Fail on script errors, missing messages and CSP violations. Ignore the browser's own log of 4xx responses.
         logged = [entry["message"] for entry in desk.browser.get_log("browser") if entry["level"] == "SEVERE"]
-        faults = [message for message in logged if "Failed to load resource" not in message]
-        assert not faults, faults
-    a_page_elsewhere_neither_reads_nor_writes(ua)
+        errors = [message for message in logged if "Failed to load resource" not in message]
+        assert not errors, errors
+    cross_origin_page_cannot_read_or_write(ua)
 finally:
     ua.browser.quit()
     lt.browser.quit()

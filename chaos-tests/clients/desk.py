@@ -1,4 +1,4 @@
-"""A desk: a browser of its own with the console of a node, and the same node without the browser."""
+"""Test drivers for a node: `Node` calls its HTTP API, and `Desk` also opens its console in a browser."""
 
 import importlib.resources
 import json
@@ -12,12 +12,12 @@ from selenium.webdriver.common.by import By
 from selenium.webdriver.common.keys import Keys
 
 AXE = (importlib.resources.files("axe_core_python") / "axe.min.js").read_text(encoding="utf-8")
-# A busy machine of two cores is slow; a page that works is done long before.
-WAIT_SECONDS = 30
+# Generous, for a loaded two-core host. A working page needs far less.
+TIMEOUT_SECONDS = 30
 
 
 class Node:
-    """A node as another program of the same desk asks it."""
+    """A minimal client for a node's HTTP API."""
 
     def __init__(self, url, token):
         self.url, self.token = url, token
@@ -29,8 +29,8 @@ class Node:
             data=None if body is None else json.dumps(body).encode(),
             headers={"Authorization": f"Bearer {self.token}", "Content-Type": "application/json"},
         )
-        with urllib.request.urlopen(request) as answer:
-            return json.load(answer)
+        with urllib.request.urlopen(request) as response:
+            return json.load(response)
 
     def publish(self, title, **fields):
         draft = {"title": title, "severity": "severe", "kind": "outage", "sectors": ["energy"], "tlp": "green"}
@@ -38,8 +38,10 @@ class Node:
 
 
 class Desk(Node):
+    """A duty desk: a headless Chromium instance that shows the console of a node."""
+
     def __init__(self, browser, url, token, theme="light"):
-        """`browser` are the paths of chromium and chromedriver."""
+        """Starts the browser. `browser` contains the paths of chromium and chromedriver."""
         super().__init__(url, token)
         chromium, chromedriver = browser
         options = webdriver.ChromeOptions()
@@ -65,17 +67,17 @@ class Desk(Node):
     def run(self, script, *arguments):
         return self.browser.execute_script(script, *arguments)
 
-    def until(self, wanted, condition):
-        """Waits for a true answer; a part of the page that is drawn anew in between is looked up again."""
-        end = time.monotonic() + WAIT_SECONDS
-        while time.monotonic() < end:
+    def until(self, description, condition):
+        """Polls `condition` and returns its first truthy result. Retries if an element is replaced meanwhile."""
+        deadline = time.monotonic() + TIMEOUT_SECONDS
+        while time.monotonic() < deadline:
             try:
                 if found := condition():
                     return found
             except WebDriverException:
                 pass
             time.sleep(0.03)
-        raise AssertionError(f"{self.url}: no {wanted} in:\n{self.run('return document.body.innerText')}")
+        raise AssertionError(f"{self.url}: timed out waiting for {description}. Page text:\n{self.run('return document.body.innerText')}")
 
     def find(self, css, text=""):
         return self.until(
@@ -84,7 +86,7 @@ class Desk(Node):
         )
 
     def gone(self, css):
-        self.until(f"end of {css}", lambda: not self.browser.find_elements(By.CSS_SELECTOR, css))
+        self.until(f"removal of {css}", lambda: not self.browser.find_elements(By.CSS_SELECTOR, css))
 
     def press(self, *keys):
         for key in keys:
@@ -93,15 +95,15 @@ class Desk(Node):
     def value(self, css):
         return self.run("return document.querySelector(arguments[0]).value", css)
 
-    def check_access(self, view):
-        """Judges the page by the rules of WCAG that a program can judge."""
-        # The devtools protocol runs the checker; the page's own policy would rightly refuse it.
+    def check_accessibility(self, view):
+        """Runs the automated WCAG checks of axe-core on the current page."""
+        # Inject axe-core through the DevTools protocol, because the Content Security Policy blocks other scripts.
         self.command("Runtime.evaluate", expression=AXE)
-        answer = self.command(
+        response = self.command(
             "Runtime.evaluate",
             expression="axe.run(document, {resultTypes: ['violations']}).then(found => JSON.stringify(found.violations))",
             awaitPromise=True,
             returnByValue=True,
         )
-        faults = [(fault["id"], fault["nodes"][0]["html"]) for fault in json.loads(answer["result"]["value"])]
-        assert not faults, f"{view} is hard to use for some: {faults}"
+        violations = [(item["id"], item["nodes"][0]["html"]) for item in json.loads(response["result"]["value"])]
+        assert not violations, f"accessibility violations in {view}: {violations}"

@@ -1,7 +1,7 @@
-"""The alarms and the board of deploy/ with the real Prometheus and real nodes.
+"""Tests the alerting rules and the dashboard in deploy/ against a real Prometheus and real nodes.
 
-Three members publish, and one of them goes away. Then Prometheus has to have every metric that a rule or the board asks for,
-data for every question of the board, and alarms on their way for the member that is gone.
+Starts three members, publishes alerts and kills one member. Prometheus must then have every metric that the rules and the
+dashboard use, data for every dashboard query, and pending or firing alerts for the killed member.
 """
 
 import argparse
@@ -16,21 +16,21 @@ import urllib.error
 import urllib.parse
 import urllib.request
 
-from beside_nats import SITES, Vatra, end, free_ports, run, until
+from beside_nats import SITES, Vatra, kill, free_ports, run, until
 
 DEPLOY = pathlib.Path(__file__).parents[2] / "deploy"
 RULES = DEPLOY / "vatra.rules.yml"
-# What Grafana puts in the place of its variables.
+# Values to substitute for Grafana's template variables.
 VARIABLES = {"$node": ".*", "$__rate_interval": "1m"}
-# What a member that went away sets off first.
+# The first rules that a member outage triggers.
 EXPECTED = {"VatraNodeDown", "VatraMemberUnreachable"}
 
 
 class Prometheus:
-    """Asks each node with a token of its own, as docs/operations.md describes."""
+    """A Prometheus server that scrapes each node with a separate token, as docs/operations/monitoring.md describes."""
 
     def __init__(self, home, vatra, lab):
-        # Sinks have metrics only where there is one.
+        # Sink metrics are exported only if a sink exists.
         sink = [vatra, "sink", "add", "syslog", "log", "--url", "tls://localhost:1", "--dir", lab.nodes[0]]
         subprocess.run(sink, check=True, capture_output=True)
         jobs = []
@@ -54,22 +54,22 @@ class Prometheus:
         except OSError:
             return False
 
-    def ask(self, path, **parameters):
+    def request(self, path, **parameters):
         try:
-            with urllib.request.urlopen(f"{self.url}/api/v1/{path}?{urllib.parse.urlencode(parameters)}") as answer:
-                return json.load(answer)["data"]
+            with urllib.request.urlopen(f"{self.url}/api/v1/{path}?{urllib.parse.urlencode(parameters)}") as response:
+                return json.load(response)["data"]
         except urllib.error.HTTPError as error:
-            raise SystemExit(f"Prometheus refuses {parameters or path}: {error.read().decode()}") from error
+            raise SystemExit(f"Prometheus rejected {parameters or path}: {error.read().decode()}") from error
 
     def query(self, expression):
-        """The answers that are numbers."""
-        return [found for found in self.ask("query", query=expression)["result"] if found["value"][1] != "NaN"]
+        """Runs an instant query and returns the samples that are not NaN."""
+        return [found for found in self.request("query", query=expression)["result"] if found["value"][1] != "NaN"]
 
 
-def questions_of_the_board():
-    """Each with the title of its panel."""
-    board = json.loads((DEPLOY / "grafana.json").read_text())
-    for panel in board["panels"]:
+def dashboard_queries():
+    """Yields the panel title and PromQL expression of each dashboard query."""
+    dashboard = json.loads((DEPLOY / "grafana.json").read_text())
+    for panel in dashboard["panels"]:
         for target in panel["targets"]:
             expression = target["expr"]
             for name, value in VARIABLES.items():
@@ -78,43 +78,43 @@ def questions_of_the_board():
 
 
 def watch(prometheus, lab):
-    until("all nodes are asked", lambda: len(prometheus.query('up{job="vatra"} == 1')) == len(SITES))
-    # A rate needs a count before it grows.
+    until("all nodes are scraped", lambda: len(prometheus.query('up{job="vatra"} == 1')) == len(SITES))
+    # rate() needs a sample of the counter from before the increase.
     lab.publish(0)
     until("the first alert is counted", lambda: prometheus.query('vatra_api_answer_seconds_count{route="/api/v1/alerts"}'))
     for number in range(1, 20):
         lab.publish(number)
-    end(lab.processes[-1])
+    kill(lab.processes[-1])
 
-    def alarms():
-        return {alarm["labels"]["alertname"] for alarm in prometheus.ask("alerts")["alerts"]}
+    def active_alerts():
+        return {alert["labels"]["alertname"] for alert in prometheus.request("alerts")["alerts"]}
 
-    until(f"alarms for the member that is gone: {EXPECTED}", lambda: EXPECTED <= alarms())
+    until(f"alerts for the killed member: {EXPECTED}", lambda: EXPECTED <= active_alerts())
 
-    rules = [rule for group in prometheus.ask("rules")["groups"] for rule in group["rules"]]
+    rules = [rule for group in prometheus.request("rules")["groups"] for rule in group["rules"]]
     broken = [f"{rule['name']}: {rule.get('lastError')}" for rule in rules if rule["health"] != "ok"]
-    questions = list(questions_of_the_board())
-    known = set(prometheus.ask("label/__name__/values"))
-    asked = " ".join([rule["query"] for rule in rules] + [expression for _, expression in questions])
-    unknown = set(re.findall(r"\b(?:vatra|process)_\w+", asked)) - known
-    silent = [f"{title}: {expression}" for title, expression in questions if not prometheus.query(expression)]
-    for what, found in [("rules that fail", broken), ("metrics that no node has", unknown), ("panels without data", silent)]:
+    queries = list(dashboard_queries())
+    known = set(prometheus.request("label/__name__/values"))
+    expressions = " ".join([rule["query"] for rule in rules] + [expression for _, expression in queries])
+    unknown = set(re.findall(r"\b(?:vatra|process)_\w+", expressions)) - known
+    empty = [f"{title}: {expression}" for title, expression in queries if not prometheus.query(expression)]
+    for label, found in [("failing rules", broken), ("metrics that no node exports", unknown), ("panels without data", empty)]:
         if found:
-            raise SystemExit("\n  ".join([f"{what}:", *sorted(found)]))
-    print(f"{len(rules)} rules are in force, and {len(questions)} questions of the board have data")
+            raise SystemExit("\n  ".join([f"{label}:", *sorted(found)]))
+    print(f"{len(rules)} rules are loaded, and {len(queries)} dashboard queries return data")
 
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--vatra", required=True, help="the program of Vatra")
-    order = parser.parse_args()
+    parser.add_argument("--vatra", required=True, help="path to the vatra binary")
+    args = parser.parse_args()
     subprocess.run(["promtool", "check", "rules", RULES], check=True)
     subprocess.run(["promtool", "test", "rules", DEPLOY / "vatra.rules.test.yml"], check=True)
-    # Removed last, when all that runs there has ended.
+    # atexit handlers run in reverse order, so the directory is removed after all processes have exited.
     home = tempfile.mkdtemp()
     atexit.register(shutil.rmtree, home)
-    lab = Vatra(order.vatra, home)
-    watch(Prometheus(home, order.vatra, lab), lab)
+    lab = Vatra(args.vatra, home)
+    watch(Prometheus(home, args.vatra, lab), lab)
 
 
 if __name__ == "__main__":

@@ -1,4 +1,6 @@
-//! What pruning costs and gives: 100,000 alerts at real nodes, and ten simulated years. `make bench-forgetting` runs it.
+//! Measures the cost and benefit of pruning, with 100,000 alerts on real nodes and over ten simulated years.
+//!
+//! Run it with `make bench-forgetting`.
 
 use std::time::{Duration, Instant};
 
@@ -53,13 +55,15 @@ fn real_nodes() -> Result<()> {
     flash("idle", &|sent| Ok(sent >= 1_000))?;
     lab.amend_charter("retention", &["10s"])?;
     flash("pruning", &|sent| Ok(lab.client(0).alert_count()? == sent))?;
-    flash("compacting", &|_| Ok(lab.node(0).log()?.contains("the store was compacted")))?;
+    flash("compacting", &|_| Ok(lab.node(0).log()?.contains("compacted store")))?;
     println!("disk: {} kB before, {} kB after", before / 1_000, lab.node(0).disk_bytes()? / 1_000);
     Ok(())
 }
 
-/// Three members take turns to publish 100 alerts a day, which hold for a week. Every tenth day's are sealed, and each month a
-/// node starts while it is cut off, and so leaves its logs.
+/// Simulates three members that take turns to publish 100 alerts per day, each of which expires after a week.
+///
+/// The alerts of every tenth day are sealed. Once a month, a node restarts while isolated and therefore abandons its
+/// logs. Returns the number of alerts that remain.
 fn simulate(days: u64, retention: Option<Retention>) -> Result<u64> {
     let mut mesh = Mesh::new(1, 3, retention)?;
     for (day, node) in (0..days).zip((0..3).cycle()) {

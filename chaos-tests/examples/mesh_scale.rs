@@ -1,5 +1,6 @@
-//! What a delivery and an idle hour cost as the mesh grows:
-//! `cargo run --release -p chaos-tests --example mesh_scale [NODES ..]`.
+//! Measures how traffic per delivery and idle traffic scale with the size of the mesh.
+//!
+//! Run it with `cargo run --release -p chaos-tests --example mesh_scale [NODES ..]`.
 
 use std::time::Instant;
 
@@ -9,16 +10,16 @@ use chaos_tests::sim::{Setup, Shape, Topology, World};
 use vatra_model::Class;
 use vatra_replica::Cost;
 
-/// Alerts a second over the whole mesh, and for how long.
+/// Alerts per second in the whole mesh during the busy phase, which lasts `BUSY_S` seconds.
 const ALERTS_PER_S: u64 = 20;
 const BUSY_S: u64 = 30;
-/// How long nothing happens, in seconds.
+/// Duration of the idle phase, in seconds.
 const IDLE_S: u64 = 600;
 
 struct Mesh {
     name: &'static str,
     topology: Topology,
-    /// Round trips differ from link to link and are measured anew, with jitter, every second.
+    /// Whether round-trip times vary between links and are remeasured, with jitter, every second.
     is_real: bool,
     cost: Cost,
 }
@@ -53,7 +54,7 @@ fn main() {
 
 fn measure(mesh: &Mesh, nodes: usize) {
     let started = Instant::now();
-    // Real bytes on the lines: their number is what is measured.
+    // Use real encodings and signatures, because the benchmark measures bytes on the links.
     let fidelity = Fidelity::Real;
     let mut setup = Setup { views: false, topology: mesh.topology, cost: mesh.cost, fidelity, ..Setup::new(7, nodes) };
     if mesh.cost == Cost::Metered {

@@ -1,5 +1,6 @@
-//! What sealing costs the processor, and what 500 sealed logs that grow once a minute cost a link:
-//! `cargo run --release -p chaos-tests --example sealing_cost`.
+//! Measures the CPU cost of sealing, and the link overhead of 500 sealed logs that each grow once a minute.
+//!
+//! Run it with `cargo run --release -p chaos-tests --example sealing_cost`.
 
 use std::time::Instant;
 
@@ -13,7 +14,7 @@ use vatra_node::core::local::LocalOp;
 use vatra_replica::Cost;
 use vatra_seal::{LogKey, Readers, SealedLog};
 
-/// Each writes to each other one: 506 logs.
+/// Number of nodes. Each writes to every other node, which gives 506 sealed logs.
 const NODES: usize = 23;
 const MINUTES: u64 = 3;
 const SEALED: u64 = 5_000;
@@ -52,7 +53,7 @@ fn main() -> anyhow::Result<()> {
             Vec::from_iter((1..NODES).flat_map(|step| (0..NODES).map(move |node| [node, (node + step) % NODES])));
         world.run_for(20_000);
         let mut before = 0;
-        // The first minute opens the logs.
+        // The first minute creates the logs and is not measured.
         for minute in 0..=MINUTES {
             for (number, pair) in (minute * 1_000..).zip(&pairs) {
                 let create = Box::new(alert(&world, *pair, number)?.0);

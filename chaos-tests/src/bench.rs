@@ -1,6 +1,7 @@
-//! Benchmarks through real nodes: what is measured, how often, and how it is reported.
+//! End-to-end benchmarks against real node processes.
 //!
-//! Each scenario has a file and a lab of its own; `figure` names the figures and their targets.
+//! Each scenario has its own module and runs in a fresh [`Lab`]. The `figure` module defines the measurements and their
+//! targets.
 
 mod callers;
 mod concurrency;
@@ -27,35 +28,35 @@ use crate::corpus::Corpus;
 use crate::lab::wire::{self, InterfaceCounter};
 use crate::lab::{Lab, LabConfig, binary};
 
-/// The members of most benchmarks: one node each.
+/// Members used by most benchmarks, with one node each.
 const MEMBERS: [&str; 3] = ["UA", "LT", "PL"];
-/// Those of a whole federation.
+/// Members of a full-size federation.
 const ALL_MEMBERS: [&str; 13] = ["UA", "LT", "CA", "DE", "DK", "EE", "FR", "GB", "IT", "NL", "PL", "SE", "US"];
 
-/// What to measure.
+/// A benchmark scenario.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Scenario {
-    /// 50 alerts a second: publish to acknowledgement and to delivery at every other node.
+    /// Acknowledgement and delivery latency at 50 alerts per second.
     Latency,
-    /// One client, then 32, that publish at one node without a pause.
+    /// Publish throughput of one node with 1 and 32 concurrent clients.
     Publishers,
-    /// 1,000 subscribers of one node that get 50 alerts a second.
+    /// Fan-out to 1,000 subscribers of one node at 50 alerts per second.
     Subscribers,
-    /// 13 members on this one machine: idle, then at 20 alerts a second.
+    /// 13 members on this host, first idle and then at 20 alerts per second.
     Members,
-    /// The bulk route until every node holds all alerts: rate, processor, wire, memory, disk.
+    /// Bulk import until all nodes have converged: rate, CPU, network, memory and disk.
     Throughput,
-    /// A cut of 30 s with 2,000 alerts on each side, then the heal.
+    /// Recovery from a 30 s partition with 2,000 alerts published on each side.
     Heal,
-    /// A node with all alerts of the throughput scenario, stopped and killed: until it serves.
+    /// Startup time of a fully loaded node after a clean stop and after a kill.
     Restart,
-    /// An import repeated, pages that nobody reads, publishing beside 1,000 idle subscribers.
+    /// A repeated import, unread responses, and publishing with 1,000 idle subscribers.
     Callers,
-    /// The board of 13 members, asked for and in a browser.
+    /// Latency of the board with 13 members, through the API and in a browser.
     Console,
-    /// Pages of TAXII, webhooks, and a bulk import beside 100 sinks or sealed.
+    /// TAXII pages, webhooks, and bulk import with 100 sinks or with sealing.
     Outputs,
-    /// Everything.
+    /// All benchmarks.
     All,
 }
 
@@ -65,25 +66,25 @@ impl Scenario {
     }
 }
 
-/// What was ordered on the command line.
+/// Options of a benchmark invocation.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// What to measure.
+    /// Benchmark to run.
     pub scenario: Scenario,
-    /// How often.
+    /// Number of runs.
     pub runs: u32,
-    /// Alerts for throughput and restart.
+    /// Number of alerts for the throughput, restart and outputs benchmarks.
     pub alerts: u64,
-    /// Where to write JSON.
+    /// Path of the JSON report, if one is wanted.
     pub json: Option<PathBuf>,
-    /// Folder for the labs.
+    /// Parent directory of the labs; `None` uses the system temporary directory.
     pub dir: Option<PathBuf>,
 }
 
-/// Values of each figure, one for each run.
+/// Samples of each figure, one per run.
 type Samples = BTreeMap<Figure, Vec<f64>>;
 
-/// Measures, prints a table and writes JSON.
+/// Runs the selected benchmarks, prints a table of results and optionally writes a JSON report.
 pub fn run(options: &Options) -> anyhow::Result<()> {
     let binary = binary::find()?;
     if !binary::is_release(&binary) {
@@ -169,6 +170,7 @@ impl Bench<'_> {
     }
 
     fn load_and_restart(&self, lab: &mut Lab) -> anyhow::Result<Vec<(Figure, f64)>> {
+        // The restart benchmark needs a loaded store, so the import runs even if its figures were not requested.
         let mut figures = throughput::measure(lab, self.corpus, self.options.alerts)?;
         if !self.options.scenario.includes(Scenario::Throughput) {
             figures.clear();
@@ -180,7 +182,7 @@ impl Bench<'_> {
         Ok(figures)
     }
 
-    /// Measures in a lab of its own; an error tells how its nodes were.
+    /// Runs `measure` in a fresh lab, and prints node diagnostics if it fails.
     fn with_lab<T>(&self, members: &[&str], measure: impl FnOnce(&mut Lab) -> anyhow::Result<T>) -> anyhow::Result<T> {
         let mut plan = LabConfig::of(members);
         plan.parent = self.options.dir.clone();
@@ -189,8 +191,9 @@ impl Bench<'_> {
     }
 }
 
-/// Counts bytes on the wire over a scenario: by the links themselves, and at the interface where that
-/// is possible.
+/// Meter for network traffic during a scenario.
+///
+/// Reads the nodes' link counters and, where it can be installed, a counter on the network interface.
 struct WireMeter<'a> {
     lab: &'a Lab,
     link_bytes: u64,
@@ -211,7 +214,7 @@ impl<'a> WireMeter<'a> {
         Ok(meter)
     }
 
-    /// Counts from now on.
+    /// Restarts the measurement from the current counter values.
     fn reset(&mut self) -> anyhow::Result<()> {
         self.link_bytes = wire::total_link_bytes(self.lab)?;
         if let Some((counter, since)) = &mut self.interface {
@@ -220,7 +223,7 @@ impl<'a> WireMeter<'a> {
         Ok(())
     }
 
-    /// Bytes by the links' own counters, and of packets at the interface.
+    /// Returns the bytes sent since the last reset, from the link counters and from the interface (if available).
     fn read(&self) -> anyhow::Result<(f64, Option<f64>)> {
         let own = wire::total_link_bytes(self.lab)?.saturating_sub(self.link_bytes);
         let interface = match &self.interface {
@@ -231,14 +234,14 @@ impl<'a> WireMeter<'a> {
     }
 }
 
-/// A wire figure twice: from the links' counters and from the interface.
+/// Divides both byte counts by `per` and returns them as the link figure and the interface figure.
 fn wire_figures(own: Figure, interface: Figure, bytes: (f64, Option<f64>), per: f64) -> Vec<(Figure, f64)> {
     let mut figures = vec![(own, bytes.0 / per)];
     figures.extend(bytes.1.map(|bytes| (interface, bytes / per)));
     figures
 }
 
-/// Processor time of all nodes since their start, in microseconds.
+/// Returns the total CPU time of all nodes since they started, in microseconds.
 fn cpu_microseconds(lab: &Lab) -> anyhow::Result<f64> {
     let mut sum = 0.0;
     for node in lab.nodes() {

@@ -1,5 +1,7 @@
-//! Clients of the API that are programs of Python, some of them with a browser. `make client-tools` installs what they need;
-//! without it, or without chromium, whoever wants them is told why there are none.
+//! Runner for the Python API clients, some of which drive a browser.
+//!
+//! `make client-tools` installs their dependencies. If those or Chromium are missing, the functions here print the
+//! reason and return `None`.
 
 use std::env;
 use std::path::{Path, PathBuf};
@@ -9,10 +11,10 @@ use anyhow::{Context, ensure};
 
 use crate::lab::Client;
 
-/// Where `make client-tools` put the programs.
+/// Environment variable that names the directory in which `make client-tools` installed the tools.
 const TOOLS_ENV: &str = "VATRA_CLIENT_TOOLS";
 
-/// Folder of the installed programs.
+/// Returns the directory of the installed tools, or `None` if they are not installed.
 pub fn tools_dir() -> Option<PathBuf> {
     let dir = env::var_os(TOOLS_ENV).map(PathBuf::from).filter(|dir| dir.join("st").exists());
     if dir.is_none() {
@@ -21,12 +23,14 @@ pub fn tools_dir() -> Option<PathBuf> {
     dir
 }
 
-/// Folder of our own programs.
+/// Returns the directory of the client scripts in this repository.
 pub fn scripts_dir() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("clients")
 }
 
-/// A program that works with a browser on the consoles of these nodes.
+/// Builds the command for a script that drives a browser against the consoles of `nodes`.
+///
+/// Returns `None` if the client tools, Chromium or its driver are not installed.
 pub fn browser_command(program: &str, options: &[&str], nodes: &[&Client]) -> Option<Command> {
     let tools = tools_dir()?;
     let browser = ["chromium", "chromedriver"].map(|name| Path::new("/usr/bin").join(name));
@@ -42,10 +46,11 @@ pub fn browser_command(program: &str, options: &[&str], nodes: &[&Client]) -> Op
     Some(command)
 }
 
-/// Runs a program to its good end; gives what it printed.
+/// Runs `command` to completion and returns its standard output.
 ///
 /// # Errors
-/// It did not run or did not end well, with all that it said.
+///
+/// Fails if the command cannot be started or exits unsuccessfully. In the latter case the error includes its output.
 pub fn run(command: &mut Command) -> anyhow::Result<String> {
     let output = command.output().with_context(|| format!("failed to run {command:?}"))?;
     let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));

@@ -1,7 +1,7 @@
-//! Alerts to feed nodes with: unlike each other, made from real texts of the KEV extract.
+//! Deterministic generator of distinct test alerts, based on real texts from the CISA KEV extract.
 //!
-//! The same number makes the same alert in every run. Each alert carries values that compress as real
-//! ones do (addresses, hashes, host names), because a benchmark of repeated text would flatter.
+//! The same number yields the same alert in every run. Each alert contains high-entropy values (addresses, hashes and
+//! host names), because repeated text would compress unrealistically well and distort the benchmarks.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -11,7 +11,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
 
-/// JSON bytes of an alert, about.
+/// Approximate JSON size of a generated alert, in bytes.
 pub const ALERT_BYTES: usize = 700;
 
 const SECTORS: &[&str] = &["energy", "transport", "communications", "health", "banking", "water", "government"];
@@ -20,12 +20,12 @@ const FACILITIES: &[&str] =
     &["substation", "port authority", "regional hospital", "data centre", "rail operator", "exchange"];
 const ACTIONS: &[&str] = &["report-sightings", "patch", "isolate", "monitor"];
 
-/// The folder of the licensed extracts.
+/// Returns the directory that contains the licensed data extracts.
 pub fn extracts_dir() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates/vatra-formats/data")
 }
 
-/// The texts that alerts are made from.
+/// Source texts for generated alerts.
 #[derive(Clone, Debug)]
 pub struct Corpus {
     texts: Vec<Text>,
@@ -39,7 +39,7 @@ struct Text {
 }
 
 impl Corpus {
-    /// Reads the KEV extract of the repository.
+    /// Loads the KEV extract from the repository.
     pub fn load() -> anyhow::Result<Corpus> {
         let path = extracts_dir().join("kev/kev-extract.json");
         let text = fs::read_to_string(&path).with_context(|| path.display().to_string())?;
@@ -58,7 +58,7 @@ impl Corpus {
         Ok(Corpus { texts })
     }
 
-    /// The alert with this number.
+    /// Generates the alert with the given number.
     pub fn alert(&self, number: u64) -> Value {
         let mut rng = StdRng::seed_from_u64(number);
         let text = &self.texts[rng.random_range(0..self.texts.len())];
@@ -70,7 +70,7 @@ impl Corpus {
         let [a, b, c, d] = address;
         let sample: [u8; 32] = rng.random();
         let host: u32 = rng.random();
-        // A few are severe and so travel as flash; the rest fills the other lanes.
+        // One percent of the alerts are severe and use the flash lane. The rest exercise the other lanes.
         let severity = match rng.random_range(0..100) {
             0 => "severe",
             1..40 => "moderate",
@@ -105,7 +105,7 @@ impl Corpus {
         alert
     }
 
-    /// Alerts of a range of numbers as NDJSON.
+    /// Generates the alerts in `numbers` as NDJSON.
     pub fn lines(&self, numbers: std::ops::Range<u64>) -> Vec<u8> {
         let mut lines = Vec::new();
         for number in numbers {
@@ -120,7 +120,7 @@ fn pick<'a>(rng: &mut StdRng, words: &[&'a str]) -> &'a str {
     words[rng.random_range(0..words.len())]
 }
 
-/// The text's first bytes, ended between words.
+/// Truncates `text` to at most `bytes_max` bytes at a word boundary.
 fn truncate_at_word(text: &str, bytes_max: usize) -> &str {
     if text.len() <= bytes_max {
         return text;

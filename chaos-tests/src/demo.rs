@@ -1,7 +1,6 @@
-//! The demo: three members, one is cut off, both sides go on, they meet again and agree.
+//! Partition demo: one of three members is isolated, both sides keep publishing, and the nodes converge afterwards.
 //!
-//! Every step is checked; what is not as promised ends the demo with the reason. How it looks is in
-//! `screen`.
+//! Every step is verified, and a failed check ends the demo with an error. The `screen` module renders the progress.
 
 mod feed;
 mod screen;
@@ -23,7 +22,7 @@ const LT: usize = 1;
 const PL: usize = 2;
 const ALL: [usize; 3] = [UA, LT, PL];
 
-/// Files imported at the start, and where.
+/// Files imported at the start, with the index of the importing node.
 const IMPORTS: &[(usize, &str)] = &[
     (UA, "kev/kev-extract.json"),
     (LT, "misp/misp-turla-crutch-event.json"),
@@ -31,16 +30,20 @@ const IMPORTS: &[(usize, &str)] = &[
     (PL, "misp/misp-telebots.json"),
     (PL, "misp/alderaan.json"),
 ];
-/// How long the members publish while linked.
+/// Duration of the publishing phase before the partition.
 const CONNECTED_DURATION: Duration = Duration::from_secs(6);
-/// How long they go on while UA is cut off.
+/// Duration of the publishing phase while UA is isolated.
 const PARTITION_DURATION: Duration = Duration::from_secs(12);
-/// The drill's own timer ends the cut even if this program dies.
+/// Duration of the drill in seconds. Its expiry ends the partition even if this process dies.
 const CUT_SECONDS: u64 = 60;
-/// Longest wait for anything that takes a moment.
+/// Maximum time to wait for any condition, in seconds.
 const STEP_SECONDS_MAX: u64 = 20;
 
-/// Runs the demo; an error says what was not as promised.
+/// Runs the demo. If `keep` is set, the nodes keep running afterwards.
+///
+/// # Errors
+///
+/// Fails if the nodes cannot be started or a check does not pass.
 pub fn run(keep: bool) -> anyhow::Result<()> {
     let corpus = Corpus::load()?;
     let mut plan = LabConfig::of(&["UA", "LT", "PL"]);
@@ -65,7 +68,7 @@ pub fn run(keep: bool) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The address of UA's console, which signs one browser in.
+/// Returns a single-use sign-in URL for UA's console.
 fn console_url(lab: &Lab) -> anyhow::Result<String> {
     let outcome = lab.cli(UA).run(["console", "--no-open"])?.expect_code(0)?;
     Ok(outcome.stdout.trim().to_owned())
@@ -142,7 +145,7 @@ fn import(lab: &Lab, screen: &Screen) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Cuts UA off; says after what time UA and the other two showed it.
+/// Isolates UA. Returns the time until UA reports its links as down, and the time until LT and PL do.
 fn partition(lab: &Lab, screen: &Screen) -> anyhow::Result<(Duration, Duration)> {
     let begin = Instant::now();
     lab.client(UA).cut(json!("all"), CUT_SECONDS, "demo: UA is cut off")?;
@@ -160,7 +163,8 @@ fn partition(lab: &Lab, screen: &Screen) -> anyhow::Result<(Duration, Duration)>
     Ok((by_ua, by_others))
 }
 
-/// On both sides of the cut: an answer, and an edit of the same alert.
+/// Makes conflicting changes during the partition: a response and an update to one alert, and concurrent edits of
+/// another.
 fn respond_and_edit(lab: &Lab, joint: &str, outage: &str) -> anyhow::Result<()> {
     let response = json!({"assessment": "affected", "note": "Our cross-border trains stand too."});
     lab.client(LT).respond(outage, &response).context("LT failed to respond to UA's alert")?;
@@ -170,7 +174,7 @@ fn respond_and_edit(lab: &Lab, joint: &str, outage: &str) -> anyhow::Result<()> 
     Ok(())
 }
 
-/// Both sides must have gone on, and must now show different things.
+/// Checks that both sides accepted writes during the partition and that their states have diverged.
 fn check_divergence(lab: &Lab, outage: &str, partitioned: &[AckedAlert], screen: &Screen) -> anyhow::Result<()> {
     for index in ALL {
         let count = partitioned.iter().filter(|alert| alert.node == index).count();
@@ -194,7 +198,7 @@ fn check_divergence(lab: &Lab, outage: &str, partitioned: &[AckedAlert], screen:
     Ok(())
 }
 
-/// Alerts written while apart, times the nodes that lacked them.
+/// Returns the number of deliveries that the partition prevented: one per alert and node on the other side.
 fn missing_deliveries(partitioned: &[AckedAlert]) -> u64 {
     partitioned.iter().map(|alert| if alert.node == UA { 2 } else { 1 }).sum()
 }
@@ -261,7 +265,7 @@ fn leave_running(lab: Lab) {
     println!("\nTo stop them:\n  kill {} && sleep 2 && rm -r {}", pids.join(" "), dir.display());
 }
 
-/// A time for people.
+/// Formats a duration in milliseconds if it is below one second, and in seconds otherwise.
 fn format_duration(time: Duration) -> String {
     if time < Duration::from_secs(1) {
         format!("{:.0} ms", time.as_secs_f64() * 1e3)

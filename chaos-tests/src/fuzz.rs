@@ -1,9 +1,9 @@
-//! Fuzzing of every decoder that takes bytes from outside, by mutation of a kept corpus.
+//! Mutation fuzzing of every decoder of untrusted input.
 //!
-//! A [`Target`] asserts what must hold for any bytes: no panic, bounds kept, what was decoded survives encoding. The
-//! mutator knows the formats: it changes the inside of what is packed or signed and packs and signs it again, so that
-//! checks further in are reached. It is blind to coverage; what it lacks in aim it makes up by knowing the formats and
-//! by the corpus, which keeps what was found once.
+//! A [`Target`] asserts properties that must hold for any input: no panics, limits are enforced, and decoded values
+//! survive a round trip. The fuzzer is not coverage-guided. Instead it is structure-aware: mutated content is
+//! compressed or signed again, so that it reaches the inner checks. Inputs that failed once are kept as a regression
+//! corpus.
 
 mod mutate;
 mod run;

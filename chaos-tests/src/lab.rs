@@ -1,7 +1,7 @@
-//! The process lab: a federation of real `vatra` processes in a folder of its own.
+//! The process lab: a federation of real `vatra` processes in a temporary directory.
 //!
-//! A [`Lab`] owns its processes, ports and folder; dropping it ends and removes them, also when a
-//! test panics. Nothing here knows how a node works inside.
+//! A [`Lab`] owns its processes, ports and directory, and releases them when dropped, even if a test panics. The lab
+//! treats nodes as black boxes and uses only their CLI, HTTP API and files.
 
 pub mod binary;
 pub mod cli;
@@ -35,28 +35,28 @@ pub use self::wan::Wan;
 use self::ports::PortBlock;
 use crate::corpus::Corpus;
 
-/// How long a node may take from its start until it answers.
+/// Maximum time from the start of a node until its API responds, in seconds.
 pub const READY_SECONDS_MAX: u64 = 20;
-/// How long nodes may take to find each other.
+/// Maximum time for the nodes to establish their links, in seconds.
 pub const LINKED_SECONDS_MAX: u64 = 20;
-/// How often a condition is looked at again.
+/// Interval at which a condition is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Who dials whom in a lab.
+/// The link topology of a lab.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Topology {
-    /// Everybody dials everybody.
+    /// Every node links to every other node.
     Full,
-    /// Each node links with the next one only.
+    /// Each node links to the next node only.
     Line,
-    /// A line whose ends are linked.
+    /// A line whose ends are also linked.
     Ring,
-    /// Everybody links with the first node only.
+    /// Every node links to the first node only.
     Star,
 }
 
 impl Topology {
-    /// The name that `vatra lab new --topology` takes.
+    /// Returns the name used by `vatra lab new --topology`.
     pub fn name(self) -> &'static str {
         match self {
             Topology::Full => "full",
@@ -67,23 +67,23 @@ impl Topology {
     }
 }
 
-/// What a lab is made of.
+/// The configuration of a lab.
 #[derive(Clone, Debug)]
 pub struct LabConfig {
-    /// Member codes, in the order in which their nodes are numbered.
+    /// Member codes, in the order in which their nodes are indexed.
     pub members: Vec<String>,
-    /// Nodes of each member.
+    /// Number of nodes per member.
     pub nodes_per_site: usize,
-    /// Who dials whom.
+    /// Link topology.
     pub topology: Topology,
-    /// Folder in which the lab's own folder is made; the system's temporary folder by default.
+    /// Parent of the lab's directory; `None` uses the system temporary directory.
     pub parent: Option<PathBuf>,
-    /// Whether the nodes outlive this process and its terminal.
+    /// Whether the nodes run in their own process groups, so that they can outlive this process and its terminal.
     pub detached: bool,
 }
 
 impl LabConfig {
-    /// One node for each of these members, all linked.
+    /// Creates a configuration for a full mesh with one node per member.
     pub fn of(members: &[&str]) -> LabConfig {
         LabConfig {
             members: members.iter().map(|&code| code.to_owned()).collect(),
@@ -94,14 +94,14 @@ impl LabConfig {
         }
     }
 
-    /// The same members, linked in another way.
+    /// Replaces the topology.
     pub fn with_topology(mut self, topology: Topology) -> LabConfig {
         self.topology = topology;
         self
     }
 }
 
-/// A federation of real processes on this machine.
+/// A federation of real node processes on this host.
 pub struct Lab {
     binary: PathBuf,
     nodes: Vec<Node>,
@@ -111,12 +111,12 @@ pub struct Lab {
 }
 
 impl Lab {
-    /// Publishes alerts of a corpus at a node, one after the other; gives their ids.
+    /// Publishes the corpus alerts `numbers` sequentially on node `index` and returns their IDs.
     pub fn publish(&self, corpus: &Corpus, index: usize, numbers: std::ops::Range<u64>) -> anyhow::Result<Vec<String>> {
         numbers.map(|number| Ok(self.client(index).publish(&corpus.alert(number))?.id)).collect()
     }
 
-    /// Every node holds all of these alerts.
+    /// Checks that every node has all of the alerts in `ids`.
     pub fn check_everywhere(&self, ids: &[String]) -> anyhow::Result<()> {
         for index in 0..self.len() {
             for id in ids {
@@ -126,7 +126,7 @@ impl Lab {
         Ok(())
     }
 
-    /// A folder and ports for this many nodes that are still to be made and then adopted.
+    /// Creates a lab with a directory and ports for `nodes` nodes, which are added later with [`Lab::adopt`].
     pub fn empty(nodes: usize, parent: Option<&Path>) -> anyhow::Result<Lab> {
         let binary = binary::find()?;
         let ports = PortBlock::claim(nodes)?;
@@ -142,7 +142,7 @@ impl Lab {
         Ok(Lab { binary, nodes: Vec::new(), ports, detached: false, dir })
     }
 
-    /// Makes keys, charter and configurations with `vatra lab new`; starts nothing.
+    /// Generates keys, a charter and node configurations with `vatra lab new`, without starting any node.
     pub fn new(config: &LabConfig) -> anyhow::Result<Lab> {
         let mut lab = Lab::empty(config.members.len() * config.nodes_per_site, config.parent.as_deref())?;
         lab.detached = config.detached;
@@ -161,7 +161,9 @@ impl Lab {
         Ok(lab)
     }
 
-    /// Takes in a node whose folder is made; its addresses must be those of [`Lab::addresses`].
+    /// Adds a node whose directory already exists, and returns its index.
+    ///
+    /// The node must be configured with the addresses from [`Lab::addresses`].
     pub fn adopt(&mut self, name: &str, member: &str, dir: &Path) -> anyhow::Result<usize> {
         let index = self.nodes.len();
         let log = self.dir().join("logs").join(format!("{name}.log"));
@@ -170,7 +172,9 @@ impl Lab {
         Ok(index)
     }
 
-    /// Puts a cable between two nodes that do not run yet; they are its ends 0 and 1.
+    /// Routes the traffic between two nodes through a WAN emulator, in which they have the indices 0 and 1.
+    ///
+    /// The nodes must not be running yet.
     pub fn emulate_link(&self, first: usize, second: usize) -> anyhow::Result<Wan> {
         let (here, there) = (self.node(first), self.node(second));
         let anywhere = SocketAddr::new(here.mesh().ip(), 0);
@@ -180,17 +184,17 @@ impl Lab {
         Ok(wan)
     }
 
-    /// Where the node with this place listens for other nodes (UDP) and serves its API (TCP).
+    /// Returns the mesh address (UDP) and the API address (TCP) of node `index`.
     pub fn addresses(&self, index: usize) -> (SocketAddr, SocketAddr) {
         (self.ports.mesh(index), self.ports.api(index))
     }
 
-    /// Runs the binary with these arguments and no node in mind.
+    /// Runs the `vatra` binary with `arguments`, without selecting a node directory.
     pub fn vatra<I: AsRef<OsStr>>(&self, arguments: impl IntoIterator<Item = I>) -> anyhow::Result<CommandOutput> {
         cli::run(Command::new(&self.binary).args(arguments))
     }
 
-    /// A lab whose nodes all run, answer and are linked as planned.
+    /// Creates a lab, starts all nodes and waits until they are linked in the configured topology.
     pub fn running(config: &LabConfig) -> anyhow::Result<Lab> {
         let mut lab = Lab::new(config)?;
         lab.start_all()?;
@@ -198,52 +202,52 @@ impl Lab {
         Ok(lab)
     }
 
-    /// The binary that this lab runs.
+    /// Returns the path of the `vatra` binary.
     pub fn binary(&self) -> &Path {
         &self.binary
     }
 
-    /// The lab's own folder, removed at its end.
+    /// Returns the lab's directory, which is removed when the lab is dropped.
     pub fn dir(&self) -> &Path {
         self.dir.path()
     }
 
-    /// All nodes in their order.
+    /// Returns all nodes in index order.
     pub fn nodes(&self) -> &[Node] {
         &self.nodes
     }
 
-    /// How many nodes there are.
+    /// Returns the number of nodes.
     pub fn len(&self) -> usize {
         self.nodes.len()
     }
 
-    /// Whether the lab has no node at all.
+    /// Returns whether the lab has no nodes.
     pub fn is_empty(&self) -> bool {
         self.nodes.is_empty()
     }
 
-    /// A node by its place in the order.
+    /// Returns node `index`.
     pub fn node(&self, index: usize) -> &Node {
         &self.nodes[index]
     }
 
-    /// A node by its place in the order, to start or stop it.
+    /// Returns node `index` mutably, for example to stop it.
     pub fn node_mut(&mut self, index: usize) -> &mut Node {
         &mut self.nodes[index]
     }
 
-    /// The API of a node.
+    /// Returns the API client of node `index`.
     pub fn client(&self, index: usize) -> &Client {
         self.nodes[index].client()
     }
 
-    /// The command line, aimed at a node.
+    /// Returns a CLI runner for node `index`.
     pub fn cli(&self, index: usize) -> Cli<'_> {
         Cli::new(&self.binary, self.nodes[index].dir())
     }
 
-    /// Starts a node and waits until it answers; says how long that took.
+    /// Starts node `index`, waits until its API responds, and returns the elapsed time.
     pub fn start(&mut self, index: usize) -> anyhow::Result<Duration> {
         let begin = Instant::now();
         self.nodes[index].start(&self.binary)?;
@@ -251,7 +255,7 @@ impl Lab {
         Ok(begin.elapsed())
     }
 
-    /// Starts all nodes that do not run and waits until each answers.
+    /// Starts all stopped nodes and waits until every node's API responds.
     pub fn start_all(&mut self) -> anyhow::Result<()> {
         for node in &mut self.nodes {
             if !node.is_running() {
@@ -279,7 +283,7 @@ impl Lab {
         }
     }
 
-    /// Waits until every running node has the links that the topology gives it.
+    /// Waits until every node has the number of links that `topology` requires, and returns the elapsed time.
     pub fn wait_linked(&self, topology: Topology) -> anyhow::Result<Duration> {
         let last = self.len() - 1;
         let expected = |index: usize| match topology {
@@ -304,8 +308,7 @@ impl Lab {
         })
     }
 
-    /// Waits until these nodes show the same digest and the same number of alerts; says how long it
-    /// took.
+    /// Waits until the given nodes report the same digest and alert count, and returns the elapsed time.
     pub fn wait_converged(&self, indices: &[usize], seconds_max: u64) -> anyhow::Result<Duration> {
         self.wait_until(seconds_max, "equal digests", || {
             let mut states = Vec::with_capacity(indices.len());
@@ -317,7 +320,7 @@ impl Lab {
         })
     }
 
-    /// Waits until all nodes are equal and hold this many alerts.
+    /// Waits until every node has exactly `alerts` alerts and the same digest, and returns the elapsed time.
     pub fn wait_alert_count(&self, alerts: u64, seconds_max: u64) -> anyhow::Result<Duration> {
         let begin = Instant::now();
         self.wait_until(seconds_max, &format!("{alerts} alerts on every node"), || {
@@ -332,8 +335,12 @@ impl Lab {
         Ok(begin.elapsed())
     }
 
-    /// Waits until a condition holds; says how long it took, or how every node was when time ran
-    /// out. A request that fails counts as "not yet".
+    /// Polls `condition` until it returns `true`, and returns the elapsed time. An error from `condition` counts as
+    /// `false`.
+    ///
+    /// # Errors
+    ///
+    /// Fails after `seconds_max` seconds. The error includes `description` and the diagnostics of every node.
     pub fn wait_until(
         &self,
         seconds_max: u64,
@@ -354,7 +361,7 @@ impl Lab {
         }
     }
 
-    /// The last status and the end of the log of each node: for a failure's message.
+    /// Returns the current status and the log tail of every node, for use in failure messages.
     pub fn diagnostics(&self) -> String {
         let mut report = String::new();
         for node in &self.nodes {
@@ -372,7 +379,8 @@ impl Lab {
         report
     }
 
-    /// Leaves folder and processes as they are and gives the folder up; they are the caller's now.
+    /// Leaves the processes running and returns the lab's directory. The caller becomes responsible for cleaning up
+    /// both.
     pub fn keep(mut self) -> PathBuf {
         self.nodes.iter_mut().for_each(Node::release);
         self.dir.disable_cleanup(true);
@@ -380,18 +388,20 @@ impl Lab {
     }
 }
 
-/// A text field of a JSON object; empty when it is absent or no text.
+/// Returns a string field of a JSON object, or an empty string if the field is missing or is not a string.
 pub fn text(value: &Value, field: &str) -> String {
     value[field].as_str().unwrap_or_default().to_owned()
 }
 
-/// Locks, also after another thread has panicked: that one has said so.
+/// Locks `mutex` and ignores poisoning, because the thread that panicked has already reported its failure.
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Lab {
-    /// All members sign an epoch that `vatra charter COMMAND DRAFT ARGUMENTS` has changed; it spreads from the first node.
+    /// Drafts a charter epoch, edits it with `vatra charter COMMAND DRAFT ARGUMENTS`, and has all members sign it.
+    ///
+    /// Returns once the first node has adopted the epoch. The other nodes receive it by replication.
     pub fn amend_charter(&self, command: &str, arguments: &[&str]) -> anyhow::Result<()> {
         let epoch = self.client(0).status()?["charter_epoch"].take();
         let draft = self.dir().join(format!("draft-after-{epoch}")).display().to_string();

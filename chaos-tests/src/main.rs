@@ -1,4 +1,4 @@
-//! `vatra-chaos`: the demo and the benchmarks through real nodes, and the simulator.
+//! The `vatra-chaos` binary: chaos scenarios, the simulator, the demo and the benchmarks.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -8,7 +8,7 @@ use chaos_tests::scenario::verdict::HARNESS_EXIT_CODE;
 use chaos_tests::{bench, demo};
 use clap::{Parser, Subcommand};
 
-/// Faults for the alert mesh, simulated or on real `vatra` processes on this machine; its demo and benchmarks.
+/// Run chaos scenarios, the demo and benchmarks against a simulated mesh or local `vatra` processes.
 #[derive(Debug, Parser)]
 #[command(name = "vatra-chaos", version, max_term_width = 100)]
 struct Arguments {
@@ -20,49 +20,51 @@ struct Arguments {
 enum Command {
     #[command(flatten)]
     Chaos(simulator::ChaosCommand),
-    /// Three members lose one of them, go on, meet again and agree.
+    /// Run a three-node demo of a network partition and recovery.
     Demo {
-        /// Leave the nodes running at the end and say how to talk to them.
+        /// Leave the nodes running after the demo and print commands to access them.
         #[arg(long)]
         keep: bool,
     },
-    /// Measure latency, throughput, healing and restart.
+    /// Measure latency, throughput, partition recovery and restart time.
     Bench(BenchArguments),
-    /// Simulate meshes, faults and hostile members from seeds and scenario files.
+    /// Run the deterministic simulator on random seeds or scenario files.
     ///
-    /// Exit codes: 0 pass, 1 an invariant was broken (safety), 2 the mesh did not come together (liveness), 3 void:
-    /// the faults did not bite, 4 the harness failed (a bad file, an unknown key, a panic of its own), 141 the reader of
-    /// the output left before its end.
+    /// Exit codes: 0 pass, 1 safety violation (an invariant failed), 2 liveness violation (the mesh did not converge),
+    /// 3 void (the faults did not take effect), 4 harness error (an invalid file, an unknown key or a panic in the
+    /// harness), 141 standard output was closed early.
     #[command(subcommand)]
     Sim(simulator::SimCommand),
 }
 
 #[derive(Debug, clap::Args)]
 struct BenchArguments {
-    /// What to measure.
+    /// Benchmark to run.
     #[arg(long, value_enum, default_value_t = bench::Scenario::All)]
     scenario: bench::Scenario,
-    /// How often; the medians are reported.
+    /// Number of runs; the report shows the median.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=20))]
     runs: u32,
-    /// Alerts for throughput and restart.
+    /// Number of alerts for the throughput, restart and outputs benchmarks.
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(100..=1_000_000))]
     alerts: u64,
-    /// Also write the figures to this file.
+    /// Also write the results to this file as JSON.
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
-    /// Folder for the nodes' stores; the system's temporary folder by default. Its disk is part of
-    /// what is measured.
+    /// Directory for the nodes' stores (default: the system temporary directory). Its disk affects the results.
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
 }
 
-/// The arguments; what is wrong with those of a command that has a verdict is a failure of the harness.
+/// Parses the command line, exiting on a usage error.
+///
+/// Commands that report a verdict exit with the harness error code, because clap's code 2 would mean a liveness
+/// violation.
 fn parse_arguments() -> Arguments {
     Arguments::try_parse().unwrap_or_else(|error| {
         let has_verdict = std::env::args().nth(1).is_some_and(|word| ["sim", "run", "check"].contains(&word.as_str()));
         if has_verdict && error.use_stderr() {
-            // What cannot be printed cannot be told either.
+            // There is no other channel on which to report a failure to print.
             drop(error.print());
             std::process::exit(i32::from(HARNESS_EXIT_CODE));
         }

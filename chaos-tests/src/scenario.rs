@@ -1,7 +1,8 @@
-//! Scenarios: files that say which mesh, which faults and which promises, and what runs them.
+//! Chaos scenarios: files that describe a mesh, its faults and the expected guarantees, and the backends that run them.
 //!
-//! `format` reads and writes files and knows no backend; `simulated` runs them in the simulator, `netns` on real
-//! processes; `command` is the command line. `docs/simulator.md` and `docs/chaos.md` are the manuals.
+//! [`mod@format`] reads and writes scenario files independently of any backend. [`simulated`] runs them in the
+//! simulator, and [`netns`] runs them on real processes. [`command`] implements the command line. See
+//! `docs/internals/simulator.md` and `docs/internals/chaos.md`.
 
 pub mod format;
 pub mod library;

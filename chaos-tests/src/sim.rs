@@ -1,9 +1,48 @@
-//! The simulator: one seed makes one world of real replicas and real records over a simulated network,
-//! simulated disks and a virtual clock.
+//! Deterministic simulation testing of the node core.
 //!
-//! What runs in here is the code that runs in a node: `vatra-replica` decides, `vatra-record` makes the views,
-//! frames are encoded, packed, signed and checked. Only time, disks, links and people are made up, and all of
-//! them come from the seed, so a failure is replayed with `VATRA_SIM_SEED=<seed>`.
+//! A [`World`] runs several nodes in one thread, on a simulated network and simulated disks, in virtual time. The nodes
+//! run production code: `vatra-replica` makes the protocol decisions, `vatra-record` builds the views, and frames are
+//! encoded, compressed, signed and verified (see [`Fidelity`] for the shortcuts that most seeds take). Only time,
+//! disks, links and users are simulated. All randomness derives from one seed, so `VATRA_SIM_SEED=<seed>` reproduces a
+//! failure.
+//!
+//! # Main types
+//!
+//! - [`Setup`] describes a simulation: the seed, the number of nodes, the [`Topology`] and the [`Shape`] of the links.
+//! - [`World`] owns the nodes, the links and the event queue. Its methods generate load and inject faults.
+//! - [`Federation`] holds the keys, certificates and charter of the simulated members.
+//! - [`checks`] contains the invariant checkers, and [`oracle`] the reference model that they compare views with.
+//! - [`hostile`] implements Byzantine members, and [`injected_bugs`] the bugs that prove that each checker can fail.
+//!
+//! # Writing a test
+//!
+//! 1. Create a world with [`World::new`], once for each of the test's [`seeds`].
+//! 2. Write with [`World::publish`] or [`World::work_for`], and inject faults such as [`World::isolate`] or
+//!    [`World::crash`].
+//! 3. Advance virtual time with [`World::run_for`]. The cheap invariants are checked as it passes.
+//! 4. End the faults and call [`World::converge`], which panics with the seed if any invariant was violated.
+//!
+//! See `docs/internals/simulator.md`.
+//!
+//! # Example
+//!
+//! ```
+//! use chaos_tests::sim::{Setup, World};
+//! use vatra_model::Class;
+//!
+//! let mut world = World::new(Setup::new(1, 3));
+//! world.run_for(1_000);
+//!
+//! // A partitioned node still accepts writes.
+//! world.isolate(&[0]);
+//! world.publish(0, Class::Flash);
+//! world.run_for(5_000);
+//! assert_eq!(world.tally.acknowledged, 1);
+//! assert!(!world.has_converged());
+//!
+//! world.heal_all();
+//! world.converge(30_000);
+//! ```
 
 pub mod world;
 

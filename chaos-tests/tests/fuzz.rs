@@ -1,10 +1,10 @@
-//! What once was found stays fixed, and a short look for more, with inputs that differ in no two runs of a version.
+//! Fuzz regression tests. Each replays the saved inputs of a target, then fuzzes it briefly with a fixed seed.
 
 use std::time::Duration;
 
 use chaos_tests::fuzz::{Target, fuzz, replay, saved_inputs};
 
-/// Time for each target; `make fuzz` takes longer.
+/// Fuzzing time per target. `make fuzz` runs for longer.
 const FUZZ_TIME: Duration = Duration::from_secs(3);
 
 fn check(target: Target) {

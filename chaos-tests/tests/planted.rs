@@ -1,5 +1,5 @@
-//! The harness proves itself: each planted mistake is reported by its invariant within a few seeds, and the same
-//! stories without a mistake are clean.
+//! Tests of the invariant checkers. Each injected bug must be reported by its checker within a few seeds, and the same
+//! scenarios must pass without a bug.
 //!
 //! `cargo nextest run --offline -p chaos-tests --features planted --test planted`
 
@@ -13,7 +13,7 @@ use vatra_model::charter::Revocation;
 use vatra_model::{Class, Seq};
 use vatra_replica::Input;
 
-/// Seeds within which a mistake must be reported.
+/// Number of seeds within which a bug must be reported.
 const SEEDS: u64 = 6;
 
 fn all_violations(mut world: World, more: Vec<String>) -> Vec<String> {
@@ -22,7 +22,7 @@ fn all_violations(mut world: World, more: Vec<String>) -> Vec<String> {
     violations
 }
 
-/// Edits, answers and cancels while nodes lose power and come back.
+/// Runs edits, responses and cancellations while nodes lose power and restart.
 fn crashes(setup: Setup) -> Vec<String> {
     let mut world = World::new(Setup { sync_us: (2_000, 30_000), ..setup });
     world.run_for(1_000);
@@ -40,7 +40,7 @@ fn crashes(setup: Setup) -> Vec<String> {
     all_violations(world, Vec::new())
 }
 
-/// Nodes lose power in the middle of writes, each time with a part of the batch on the disk.
+/// Cuts the power of nodes during writes, each time leaving a torn batch.
 fn torn_writes(setup: Setup) -> Vec<String> {
     let mut world = World::new(Setup { sync_us: (20_000, 60_000), ..setup });
     world.run_for(1_000);
@@ -63,7 +63,7 @@ fn torn_writes(setup: Setup) -> Vec<String> {
     all_violations(world, Vec::new())
 }
 
-/// A node is cut off and comes back.
+/// Partitions a node and heals the partition.
 fn cut_and_heal(setup: Setup) -> Vec<String> {
     let mut world = World::new(setup);
     world.run_for(1_000);
@@ -74,7 +74,7 @@ fn cut_and_heal(setup: Setup) -> Vec<String> {
     all_violations(world, Vec::new())
 }
 
-/// What three nodes wrote comes to the fourth entry by entry, in any order.
+/// Delivers the entries of three nodes to the fourth one by one, in random order.
 fn reordering(setup: Setup) -> Vec<String> {
     let mut world = World::new(setup);
     world.run_for(1_000);
@@ -101,7 +101,7 @@ fn reordering(setup: Setup) -> Vec<String> {
     all_violations(world, Vec::new())
 }
 
-/// Writes that fail now and then.
+/// Injects intermittent write errors.
 fn failing_disk(setup: Setup) -> Vec<String> {
     let mut world = World::new(setup);
     world.run_for(1_000);
@@ -117,7 +117,7 @@ fn failing_disk(setup: Setup) -> Vec<String> {
     all_violations(world, Vec::new())
 }
 
-/// A member that writes in others' logs.
+/// Runs a Byzantine member that writes in the logs of other nodes.
 fn forger(setup: Setup) -> Vec<String> {
     let mut world = World::new(setup);
     world.make_hostile(3, &[Act::WriteOthers]);
@@ -127,8 +127,8 @@ fn forger(setup: Setup) -> Vec<String> {
     all_violations(world, Vec::new())
 }
 
-/// A backup of an earlier run is put in the place of a store, and its node writes while only one that missed the same
-/// can be asked: but for the fence it would take that for confirmation.
+/// Restores a store from a backup of an earlier run. The node then writes while its only reachable peer is missing the
+/// same entries. Without the fence, it would treat that peer as confirmation that its store is current.
 fn stale_backup(setup: Setup) -> Vec<String> {
     let mut world = World::new(setup);
     world.run_for(1_000);
@@ -159,7 +159,7 @@ fn stale_backup(setup: Setup) -> Vec<String> {
     all_violations(world, Vec::new())
 }
 
-/// A clock is set back between two runs.
+/// Sets a wall clock back between two runs of a node.
 fn clock_set_back(setup: Setup) -> Vec<String> {
     let mut world = World::new(setup);
     world.run_for(1_000);
@@ -173,7 +173,7 @@ fn clock_set_back(setup: Setup) -> Vec<String> {
     all_violations(world, Vec::new())
 }
 
-/// A node that was cut off catches up.
+/// Lets a partitioned node catch up, and checks the traffic amplification.
 fn catch_up(setup: Setup) -> Vec<String> {
     let mut world = World::new(setup);
     world.run_for(2_000);
@@ -187,7 +187,7 @@ fn catch_up(setup: Setup) -> Vec<String> {
     all_violations(world, cost)
 }
 
-/// A burst fills a slow line, and something urgent comes after it.
+/// Saturates a slow link with bulk alerts, then publishes a flash alert.
 fn flash_after_bulk(setup: Setup) -> Vec<String> {
     let mut world = World::new(Setup { nodes: 2, views: false, ..setup });
     world.reshape(0, 1, Shape { rate: Some(10_000), ..Shape::SATELLITE });
@@ -205,7 +205,7 @@ fn flash_after_bulk(setup: Setup) -> Vec<String> {
     all_violations(world, late)
 }
 
-/// Rows rot on one disk, and a new node asks for them.
+/// Corrupts the rows on one disk while another node needs to fetch them.
 fn bit_rot(setup: Setup) -> Vec<String> {
     let mut world = World::new(setup);
     world.run_for(1_000);
@@ -221,7 +221,7 @@ fn bit_rot(setup: Setup) -> Vec<String> {
     all_violations(world, Vec::new())
 }
 
-/// A line that damages frames.
+/// Runs a workload over links that corrupt frames.
 fn corrupt_link(setup: Setup) -> Vec<String> {
     let mut world = World::new(Setup { shape: Shape { corrupt_deep_permille: 100, ..Shape::NEAR }, ..setup });
     world.run_for(1_000);
@@ -230,7 +230,7 @@ fn corrupt_link(setup: Setup) -> Vec<String> {
     all_violations(world, Vec::new())
 }
 
-/// A key is revoked from an earlier place on than its node wrote.
+/// Revokes a key from a sequence number before its node's newest entries.
 fn retroactive_revocation(setup: Setup) -> Vec<String> {
     let mut world = World::new(setup);
     world.run_for(1_000);
@@ -257,7 +257,7 @@ fn setup(seed: u64) -> Setup {
     Setup { fidelity: Fidelity::Fast, ..Setup::new(seed, 4) }
 }
 
-/// Plants a mistake and tells its story with one seed after the other until one of its invariants reports it.
+/// Runs `scenario` with `bug` injected, seed by seed, until one of the invariants in `codes` reports a violation.
 fn assert_caught(bug: Bug, codes: &[&str], scenario: fn(Setup) -> Vec<String>) {
     let mut others = Vec::new();
     for seed in 1..=SEEDS {

@@ -1,5 +1,7 @@
-//! The policy of `deny.toml` for what the workspace is built from: sources, versions and licences. `cargo deny` checks the
-//! same, but takes longer to build than Vatra; `make audit` has it, for what is known to be vulnerable.
+//! Enforces the dependency policy in `deny.toml`: sources, versions and licences.
+//!
+//! `cargo deny` checks the same rules, but takes longer to build than Vatra itself. `make audit` runs it to check for
+//! known vulnerabilities.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -26,7 +28,7 @@ fn duplicate_crate_versions_are_listed_with_reason() {
     for package in locked() {
         versions.entry(package.name).or_default().push(package.version);
     }
-    // `Cargo.lock` sorts versions as text, which is enough to keep one and ask for a reason for each other.
+    // The order of the versions does not matter: all but one of them must be listed with a reason.
     let several = versions.into_iter().filter(|(_, versions)| versions.len() > 1);
     let skipped = skipped();
     let mut older = BTreeSet::new();
@@ -59,7 +61,7 @@ fn dependencies_have_no_wildcard_versions() {
         .collect();
     assert!(loose.is_empty(), "dependencies without a version: {loose:?}");
 
-    // Members take all of theirs from that table.
+    // Workspace members must inherit every dependency from that table.
     for member in members() {
         let manifest = table(&member);
         for kind in ["dependencies", "dev-dependencies", "build-dependencies"] {
@@ -104,7 +106,7 @@ fn spdx_expressions_are_evaluated_conservatively() {
         ("ISC AND (GPL-3.0 OR Apache-2.0)", false),
         ("(MIT OR ISC) AND GPL-3.0", false),
         ("(MIT OR ISC) AND MIT", true),
-        // An exception is a licence of its own.
+        // A licence with an exception counts as a separate licence.
         ("MIT WITH LLVM-exception", false),
         ("MIT ISC", false),
     ] {
@@ -112,16 +114,20 @@ fn spdx_expressions_are_evaluated_conservatively() {
     }
 }
 
-/// Whether an SPDX expression is met by the allowed licences alone: all of one of its alternatives. `/` is the older way to
-/// write `OR`. Of one with parentheses, every licence must be allowed.
+/// Returns whether the `allowed` licences satisfy an SPDX expression. `/` is the legacy spelling of `OR`.
+///
+/// Parentheses are not parsed. To stay conservative, every licence in an expression that contains `AND` must be
+/// allowed.
 fn permits(expression: &str, allowed: &BTreeSet<&str>) -> bool {
     let flat = expression.replace('/', " OR ").replace(['(', ')'], " ");
     let alternatives = if flat.contains(" AND ") { flat.replace(" OR ", " AND ") } else { flat };
     alternatives.split(" OR ").any(|all| all.split(" AND ").all(|licence| allowed.contains(licence.trim())))
 }
 
-/// What is built into programs, or builds them, for any system: a line `<package>|<licence>` for each. Cargo has the
-/// manifests of other systems' packages only after it loaded them once; where it cannot, those of this one are judged.
+/// Lists the normal and build dependencies for all targets, one `<package>|<licence>` line each.
+///
+/// Cargo must download the manifests of packages for other targets. If it cannot, only the host's packages are listed,
+/// except in CI.
 fn packages_with_licences() -> String {
     let listed = tree("all").unwrap_or_else(|error| {
         assert!(std::env::var_os("CI").is_none(), "{error}");
@@ -151,11 +157,11 @@ fn tree(target: &str) -> Result<String, String> {
 struct Package {
     name: String,
     version: String,
-    /// None for the crates of this workspace.
+    /// The registry or repository, or `None` for the crates of this workspace.
     source: Option<String>,
 }
 
-/// Every package of `Cargo.lock`, for any system and with any feature.
+/// Returns every package in `Cargo.lock`, for all targets and features.
 fn locked() -> Vec<Package> {
     let lock = table("Cargo.lock");
     let packages = lock["package"].as_array().expect("package is an array");
@@ -170,7 +176,7 @@ fn locked() -> Vec<Package> {
         .collect()
 }
 
-/// The versions that `deny.toml` tolerates beside another, as `<crate>@<version>`.
+/// Returns the duplicate versions that `deny.toml` allows, as `<crate>@<version>`.
 fn skipped() -> BTreeSet<String> {
     let policy = table("deny.toml");
     let skipped = policy["bans"]["skip"].as_array().expect("bans.skip is an array").iter();
@@ -186,7 +192,7 @@ fn is_wildcard(version: &Value) -> bool {
     version.as_str().is_none_or(|version| version.contains('*'))
 }
 
-/// The manifests of the workspace's crates, from its root.
+/// Returns the manifest paths of the workspace's crates, relative to its root.
 fn members() -> Vec<String> {
     let crates = fs::read_dir(root().join("crates")).expect("the crates directory is readable");
     let mut members: Vec<String> = crates

@@ -1,5 +1,5 @@
-//! Rules of the repository that no compiler checks: which crate may know which, that the core reads
-//! no clock, and that files stay short.
+//! Repository rules that the compiler does not enforce: the allowed dependencies between crates, no I/O or clocks in
+//! the core crates, and a limit on file length.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -9,8 +9,8 @@ use std::process::Command;
 use chaos_tests::scenario::verdict::INVARIANTS;
 use serde_json::Value;
 
-/// Who may depend on whom: the table of docs/architecture.md. `vatra` may know all but
-/// `chaos-tests`.
+/// The workspace crates that each crate may depend on, as described in `docs/internals/architecture.md`. No crate may
+/// depend on `chaos-tests`.
 const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("vatra-model", &[]),
     ("vatra-record", &["vatra-model"]),
@@ -78,7 +78,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ),
 ];
 
-/// A heavy library is named in one crate, so that it can be replaced there.
+/// Heavy dependencies, each with the only crate that may use it, so that it can be replaced in one place.
 const HEAVY_DEPENDENCIES: &[(&str, &str)] = &[
     ("automerge", "vatra-record"),
     ("redb", "vatra-store"),
@@ -92,11 +92,11 @@ const HEAVY_DEPENDENCIES: &[(&str, &str)] = &[
     ("lettre", "vatra-sinks"),
 ];
 
-/// The crates that do no IO.
+/// The crates that perform no I/O.
 const SANS_IO: &[&str] =
     &["vatra-model", "vatra-seal", "vatra-record", "vatra-replica", "vatra-bundle", "vatra-formats"];
 
-/// What must not be named in a crate that does no IO, tests beside the code apart.
+/// Identifiers that must not appear in a sans-I/O crate, except in its unit tests.
 const IO_NAMES: &[&str] = &[
     "Instant::now",
     "SystemTime",
@@ -125,9 +125,9 @@ const IO_NAMES: &[&str] = &[
     "eprintln!",
 ];
 
-/// A file past this many lines holds more than one idea.
+/// Maximum number of lines in a Rust file. A longer file covers more than one topic.
 const FILE_LINES_MAX: usize = 600;
-/// Past this many lines the report names the file.
+/// Files with more lines than this are listed in the test's output.
 const FILE_LINES_LONG: usize = 400;
 
 #[test]
@@ -215,7 +215,7 @@ fn sans_io_crates_share_clippy_bans() {
     {
         assert!(text.contains(banned), "clippy.toml of the sans-IO crates does not ban {banned}");
     }
-    // A crate's own file replaces the one at the root.
+    // A crate's clippy.toml replaces the root one, so it must repeat the root's settings.
     for line in fs::read_to_string(root().join("clippy.toml")).unwrap().lines() {
         assert!(text.contains(line), "the root clippy.toml's {line:?} is missing in the sans-IO crates");
     }
@@ -248,7 +248,7 @@ fn io_scan_skips_comments_and_test_modules() {
     assert_eq!(found, [(2, "Instant::now"), (2, "std::time::Instant"), (3, "std::net"), (8, "std::env")]);
 }
 
-/// What each crate of the workspace names in its manifest, development apart or not.
+/// Returns the dependencies in the manifest of each workspace crate, including development dependencies.
 fn declared_dependencies() -> BTreeMap<String, BTreeSet<String>> {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let output = Command::new(cargo)
@@ -271,7 +271,7 @@ fn declared_dependencies() -> BTreeMap<String, BTreeSet<String>> {
         .collect()
 }
 
-/// Line numbers and names of IO in a source text: comments and test modules are skipped.
+/// Returns the line number and name of each banned identifier in `source`, ignoring comments and test modules.
 fn io_names_in(source: &str) -> Vec<(usize, &'static str)> {
     let mut found = Vec::new();
     let mut lines = source.lines().enumerate().peekable();
@@ -286,7 +286,7 @@ fn io_names_in(source: &str) -> Vec<(usize, &'static str)> {
     found
 }
 
-/// Skips the item after an attribute: to the end of its braces, or of its line.
+/// Skips the item that follows an attribute, up to its closing brace or the end of its line.
 fn skip_item<'a>(lines: &mut impl Iterator<Item = (usize, &'a str)>) {
     let mut depth = 0usize;
     for (_, line) in lines {
@@ -298,7 +298,7 @@ fn skip_item<'a>(lines: &mut impl Iterator<Item = (usize, &'a str)>) {
     }
 }
 
-/// The page that code cites says the same as the reports of the simulator.
+/// Checks that the documented guarantees match the invariant descriptions in the simulator's reports.
 #[test]
 fn every_invariant_is_documented() {
     let page = fs::read_to_string(root().join("docs/promises.md")).expect("the guarantees page is readable");

@@ -1,4 +1,4 @@
-"""docs/examples/vatra.py publishes and follows while its node is killed; it says each number that it has heard."""
+"""Tests that docs/examples/vatra.py publishes and follows across node crashes. Prints the number of each alert received."""
 
 import sys
 
@@ -12,11 +12,11 @@ events = site.follow("example", {"from": "start"})
 for number in range(60):
     alert = site.publish(f"number-{number}", FULL)["id"]
     event = next(event for event in events if event["subject"] == alert)
-    is_noted = site.acknowledge("example", event)
+    acknowledged = site.acknowledge("example", event)
     print(number, flush=True)
-    # The trial kills the node while the next ones are under way, and closes this when it is done with that.
+    # The Rust test kills the node while alerts are in flight, and closes stdin when it has finished doing so.
     if number == 50:
         sys.stdin.read()
-assert is_noted and site.publish("number-59", FULL)["id"] == alert
+assert acknowledged and site.publish("number-59", FULL)["id"] == alert
 last = site.publish("last", FULL)["id"]
 assert next(event for event in site.follow("example") if event["type"] == "vatra.alert.created")["subject"] == last

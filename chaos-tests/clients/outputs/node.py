@@ -1,4 +1,4 @@
-"""What the trials of outputs share. Each is run as: PROGRAM VATRA NODE_DIR URL TOKEN, in a folder of its own."""
+"""Shared code for the output tests. Run each test in its own directory as: SCRIPT VATRA NODE_DIR URL TOKEN."""
 
 import json
 import os
@@ -30,15 +30,15 @@ FULL = {
 }
 
 
-def ask(method, path, token=TOKEN, headers=None, **options):
+def send(method, path, token=TOKEN, headers=None, **options):
     headers = {"Authorization": f"Bearer {token}", **(headers or {})}
     return requests.request(method, URL + path, headers=headers, allow_redirects=False, timeout=30, **options)
 
 
 def call(method, path, body=None):
-    answer = ask(method, "/api/v1" + path, json=body)
-    assert answer.ok, answer.text
-    return answer.json()
+    response = send(method, "/api/v1" + path, json=body)
+    assert response.ok, response.text
+    return response.json()
 
 
 def publish(title="An outage", **fields):
@@ -47,25 +47,25 @@ def publish(title="An outage", **fields):
 
 
 def vatra(*arguments, code=0):
-    done = subprocess.run([VATRA, "--dir", DIR, *map(str, arguments)], capture_output=True, text=True)
-    assert code in (None, done.returncode), done
-    return done.stdout if code == 0 else done.stdout + done.stderr
+    process = subprocess.run([VATRA, "--dir", DIR, *map(str, arguments)], capture_output=True, text=True)
+    assert code in (None, process.returncode), process
+    return process.stdout if code == 0 else process.stdout + process.stderr
 
 
 def token(name, tlp):
     return vatra("token", "add", "--name", name, "--role", "subscriber", "--tlp", tlp).strip()
 
 
-def until(what, found):
+def until(description, condition):
     deadline = time.monotonic() + 45
-    while not (result := found()):
-        assert time.monotonic() < deadline, f"no {what}:\n{vatra('sink', 'list')}"
+    while not (result := condition()):
+        assert time.monotonic() < deadline, f"timed out waiting for {description}:\n{vatra('sink', 'list')}"
         time.sleep(0.05)
     return result
 
 
 def javascript(task, value):
-    """What the packages of npm make of a value."""
-    program = ["node", HERE / "packages.cjs", task]
+    """Runs a task from packages.cjs on `value` and returns the result."""
+    command = ["node", HERE / "packages.cjs", task]
     environment = os.environ | {"NODE_PATH": f"{sys.prefix}/node_modules"}
-    return json.loads(subprocess.check_output(program, input=json.dumps(value), text=True, env=environment))
+    return json.loads(subprocess.check_output(command, input=json.dumps(value), text=True, env=environment))

@@ -1,4 +1,4 @@
-// Reads JSON from standard input and prints what the CloudEvents SDK or the CSAF validator of Secvisogram makes of it.
+// Reads JSON from stdin, passes it to the CloudEvents SDK or Secvisogram's CSAF validator, and prints the result as JSON.
 
 const load = file => import(require.resolve(`@secvisogram/csaf-validator-lib/${file}`));
 const tasks = {

@@ -1,4 +1,4 @@
-"""Sinks against real receivers: the verifier of Standard Webhooks, both SDKs of CloudEvents, rsyslog, NATS, a mail server."""
+"""Tests sinks against real receivers: the Standard Webhooks verifier, two CloudEvents SDKs, rsyslog, NATS and an SMTP server."""
 
 import asyncio
 import base64
@@ -19,7 +19,7 @@ import nats
 from aiosmtpd.controller import Controller
 from cloudevents.v1.http import from_http
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
-from node import ask, call, javascript, publish, until, vatra
+from node import send, call, javascript, publish, until, vatra
 from standardwebhooks import Webhook
 
 subprocess.run(
@@ -38,8 +38,8 @@ def free_port():
 
 
 @contextlib.contextmanager
-def running(*program):
-    with subprocess.Popen(list(map(str, program))) as process:
+def running(*command):
+    with subprocess.Popen(list(map(str, command))) as process:
         try:
             yield
         finally:
@@ -53,7 +53,7 @@ def add(kind, name, url, *options, secrets=()):
     vatra("sink", "add", kind, name, "--url", url, "--receiver-ca", "ca.pem", *options)
 
 
-def fails(name, reason=""):
+def wait_for_failure(name, reason=""):
     until(f"failure of {name}", lambda: any(line.startswith(f"{name}: failing") and reason in line for line in vatra("sink", "list").splitlines()))
 
 
@@ -81,22 +81,22 @@ def webhooks():
     add("webhook", "moved", url + "/moved", "--allow-private", secrets=keys)
     publish("MARKER", tlp="red", audience=["LT"])
     amber, green = publish("MARKER", tlp="amber", audience=["LT"]), publish("Підстанція")
-    fails("private", "private address")
-    fails("moved", "307")
+    wait_for_failure("private", "private address")
+    wait_for_failure("moved", "307")
     until("delivery", lambda: all(green in str(requests) for requests in got.values()))
     requests = got["/structured"] + got["/binary"]
     assert "MARKER" not in str(requests) and old not in vatra("sink", "list", "--json")
-    assert 'vatra_sink_failing{sink="moved"} 1' in ask("GET", "/metrics").text
+    assert 'vatra_sink_failing{sink="moved"} 1' in send("GET", "/metrics").text
     for headers, body in map(dict.values, requests):
         Webhook(old).verify(body, headers)
         Webhook(new).verify(body, headers)
         signed = f"{headers['webhook-id']}.{headers['webhook-timestamp']}.{body}".encode()
         signing.public_key().verify(base64.b64decode(headers["webhook-signature"].split("v1a,")[1]), signed)
-    wanted = [(green, "TLP:GREEN", "Підстанція"), (amber, "TLP:AMBER", None), (green, "TLP:GREEN", "Підстанція")]
+    expected = [(green, "TLP:GREEN", "Підстанція"), (amber, "TLP:AMBER", None), (green, "TLP:GREEN", "Підстанція")]
     events = [from_http(*request.values()) for request in requests]
-    assert [(event["subject"], event["dataclassification"], event.data.get("title")) for event in events] == wanted
+    assert [(event["subject"], event["dataclassification"], event.data.get("title")) for event in events] == expected
     events = javascript("cloudevents", requests)
-    assert [(event["subject"], event["dataclassification"], event["data"].get("title")) for event in events] == wanted
+    assert [(event["subject"], event["dataclassification"], event["data"].get("title")) for event in events] == expected
 
 
 def syslog():
@@ -111,20 +111,20 @@ def syslog():
         local0.* action(type="omfile" file="{here}/syslog" template="fields")""")
     rsyslog = ("/usr/sbin/rsyslogd", "-n", "-iNONE", "-f", f"{here}/rsyslog.conf")
     add("syslog", "log", f"tls://localhost:{port}", "--client-cert", "both.pem")
-    add("syslog", "stranger", f"tls://localhost:{port}")
+    add("syslog", "anonymous", f"tls://localhost:{port}")
     with running(*rsyslog):
         first = publish("Мережа", severity="severe", body="long " * 4000)
-        until("line", lambda: first in log.read_text())
-        assert all(sink["behind"] for sink in call("GET", "/subscriptions")["items"] if sink["name"] == "stranger")
+        until("a syslog line", lambda: first in log.read_text())
+        assert all(sink["behind"] for sink in call("GET", "/subscriptions")["items"] if sink["name"] == "anonymous")
     second = publish("While it was down")
-    fails("log")
+    wait_for_failure("log")
     with running(*rsyslog):
-        until("line", lambda: second in log.read_text())
-        # What the receiver refused for lack of a certificate did not count as delivered.
-        vatra("sink", "resume", "stranger")
-        fails("stranger")
-        add("syslog", "stranger", f"tls://localhost:{port}", "--client-cert", "both.pem", "--replace")
-        until("lines of both sinks", lambda: all(sum(alert in line for line in log.open()) >= 2 for alert in (first, second)))
+        until("a syslog line", lambda: second in log.read_text())
+        # Events that the receiver rejected for a missing client certificate must not count as delivered.
+        vatra("sink", "resume", "anonymous")
+        wait_for_failure("anonymous")
+        add("syslog", "anonymous", f"tls://localhost:{port}", "--client-cert", "both.pem", "--replace")
+        until("lines from both sinks", lambda: all(sum(alert in line for line in log.open()) >= 2 for alert in (first, second)))
     *head, event = log.read_text().splitlines()[0].split(" ", 3)
     assert head == ["crit", "ua-1", "alert.created"] and json.loads(event)["data"]["title"] == "Мережа"
 
@@ -137,7 +137,7 @@ async def jetstream():
         broker = await nats.connect(f"tls://desk:word@localhost:{port}", tls=trust, reconnect_time_wait=0.2)
         add("nats", "broker", f"tls://localhost:{port}", "--subject", "cert", secrets=["desk:word"])
         alerts = [publish(f"Number {number}") for number in range(5)]
-        fails("broker", "no stream")
+        wait_for_failure("broker", "JetStream stream")
         await broker.jetstream().add_stream(name="alerts", subjects=["cert.alert.*"])
         stream = await broker.jetstream().subscribe("cert.alert.created")
         assert [json.loads((await stream.next_msg(45)).data)["subject"] for _ in alerts] == alerts
@@ -145,7 +145,7 @@ async def jetstream():
 
 
 def mail():
-    letters = []
+    messages = []
 
     class Relay:
         async def handle_RCPT(self, _server, _session, envelope, address, _options):
@@ -153,26 +153,26 @@ def mail():
             return "550 No such mailbox" if address.startswith("left") else "250 OK"
 
         async def handle_DATA(self, _server, _session, envelope):
-            letters.append(email.message_from_bytes(envelope.content, policy=email.policy.default))
+            messages.append(email.message_from_bytes(envelope.content, policy=email.policy.default))
             return "250 OK"
 
     relay = Controller(Relay(), "127.0.0.1", free_port(), tls_context=TLS, require_starttls=True, ready_timeout=30)
     relay.start()
     people = ("--from", "vatra@cert.example", "--to", "left@cert.example", "--to", "duty@cert.example")
     add("email", "duty", f"starttls://localhost:{relay.port}", *people)
-    slow, grave = publish("Slow mail"), publish("Мережа лежить", severity="severe", instruction="Call us.")
-    until("letter", lambda: letters)
-    call("PATCH", f"/alerts/{grave}", {"body": "A typing error less."})
+    slow, severe = publish("Slow mail"), publish("Мережа лежить", severity="severe", instruction="Call us.")
+    until("the first email", lambda: messages)
+    call("PATCH", f"/alerts/{severe}", {"body": "Fixed a typo."})
     call("PATCH", f"/alerts/{slow}", {"severity": "extreme"})
-    until("escalation", lambda: len(letters) > 1)
-    call("POST", f"/alerts/{grave}/cancel", {})
-    until("ending", lambda: len(letters) > 2)
-    subjects = [(letter["Subject"].split(" UA ")[0], letter["Subject"].split(": ")[1]) for letter in letters]
+    until("escalation", lambda: len(messages) > 1)
+    call("POST", f"/alerts/{severe}/cancel", {})
+    until("cancellation", lambda: len(messages) > 2)
+    subjects = [(message["Subject"].split(" UA ")[0], message["Subject"].split(": ")[1]) for message in messages]
     assert subjects == [("TLP:GREEN SEVERE", "Мережа лежить"), ("TLP:GREEN NOW EXTREME", "Slow mail"), ("TLP:GREEN CANCELLED", "Мережа лежить")], subjects
-    assert "What to do: Call us." in letters[0].get_content()
+    assert "Recommended action: Call us." in messages[0].get_content()
 
 
-for trial in (webhooks, syslog, lambda: asyncio.run(jetstream()), mail):
-    trial()
+for test in (webhooks, syslog, lambda: asyncio.run(jetstream()), mail):
+    test()
     for sink in call("GET", "/subscriptions")["items"]:
         vatra("sink", "remove", sink["name"])

@@ -1,4 +1,4 @@
-"""The TAXII server under taxii2-client, stix2, its validator and misp-stix, under pollers, and beside medallion."""
+"""Tests the TAXII server with taxii2-client, stix2, stix2-validator, misp-stix and simulated pollers, and against medallion."""
 
 import json
 import logging
@@ -9,7 +9,7 @@ import medallion
 import stix2
 import stix2validator
 from misp_stix_converter import ExternalSTIX2toMISPParser
-from node import FULL, TOKEN, URL, ask, call, publish, token, vatra
+from node import FULL, TOKEN, URL, send, call, publish, token, vatra
 from taxii2client.v21 import Server, as_pages
 
 logging.disable(logging.CRITICAL)
@@ -21,7 +21,7 @@ def collections(password=TOKEN):
     return {item.alias: item for item in Server(f"{URL}/taxii2/", user="any", password=password).default.collections}
 
 
-def everything(alias):
+def fetch_all(alias):
     pages = as_pages(collections()[alias].get_objects, per_request=7)
     objects = list({item["id"]: item for page in pages for item in page["objects"]}.values())
     for item in objects:
@@ -40,26 +40,26 @@ def blocked_by_misp(objects):
     return {item.value for item in event.attributes + [item for part in event.objects for item in part.attributes] if item.to_ids}
 
 
-def the_tools_of_stix_read_every_collection():
+def stix_tools_parse_every_collection():
     alert = publish(**FULL)
     sightings = [{"id": "s1", "of": "a", "count": 3, "kind": "seen"}]
     call("PUT", f"/alerts/{alert}/response", {"acknowledged": {"by": "Desk"}, "agreement": "agree", "sightings": sightings})
     call("POST", "/contacts", {"name": "Duty desk", "role": "duty-officer", "emails": [{"address": "duty@cert.example"}]})
     for alias, last in (("responses", "opinion"), ("sightings", "sighting"), ("roster", "identity")):
-        assert everything(alias)[-1]["type"] == last
-    assert "203.0.113.7" in blocked_by_misp(everything("alerts"))
+        assert fetch_all(alias)[-1]["type"] == last
+    assert "203.0.113.7" in blocked_by_misp(fetch_all("alerts"))
     call("POST", f"/alerts/{alert}/cancel", {})
-    assert all(value.endswith(".invalid") for value in blocked_by_misp(everything("alerts")))
+    assert all(value.endswith(".invalid") for value in blocked_by_misp(fetch_all("alerts")))
 
 
-def medallion_answers_alike():
-    """With the same objects. The last column is medallion's status where it is not ours."""
+def responses_match_medallion():
+    """Compares both servers on the same objects. A third column gives medallion's status where it differs from Vatra's."""
     def compared(page):
         return [item for item in page.get("objects", []) if not item["id"].startswith("extension-definition")]
 
-    objects, manifest = (compared(ask("GET", ALERTS + part).json()) for part in ("objects/", "manifest/"))
-    shelf = ask("GET", ALERTS).json() | {"objects": objects, "manifest": manifest}
-    root = {"information": ask("GET", "/api/ops/").json(), "status": [], "collections": [shelf]}
+    objects, manifest = (compared(send("GET", ALERTS + part).json()) for part in ("objects/", "manifest/"))
+    collection = send("GET", ALERTS).json() | {"objects": objects, "manifest": manifest}
+    root = {"information": send("GET", "/api/ops/").json(), "status": [], "collections": [collection]}
     pathlib.Path("data.json").write_text(json.dumps({"/discovery": {"title": "Oracle"}, "ops": root}))
     backend = {"module": "medallion.backends.memory_backend", "module_class": "MemoryBackend", "filename": "data.json"}
     pathlib.Path("oracle.json").write_text(json.dumps({"backend": backend, "users": {"a": "b"}, "taxii": {"max_page_size": 99}}))
@@ -73,25 +73,25 @@ def medallion_answers_alike():
         (f"objects/{report['created_by_ref']}/", 200), (f"objects/{report['id']}/versions/", 200),
         (f"objects/?added_after={manifest[5]['date_added']}", 200), ("objects/?match[other]=1", 200),
         ("objects/?match[version]=all", 200), (f"objects/?match[version]={report['modified']}", 200),
-        ("objects/?match[spec_version]=2.0", 200), (f"objects/report--{shelf['id']}/", 404),
+        ("objects/?match[spec_version]=2.0", 200), (f"objects/report--{collection['id']}/", 404),
         ("objects/?limit=0", 400), ("objects/?limit=x", 400), ("objects/?next=x", 400),
         ("objects/?added_after=yesterday", 400, 500), ("objects/?match[version]=all,last", 400, 200),
         ("objects/?match[type]=a&match[type]=b", 400, 200),
     ]
 
-    def gist(page):
+    def summary(page):
         return sorted(item["id"] for item in compared(page)), page.get("versions"), page.get("more", False)
 
     differences = []
     for path, *statuses in cases:
-        ours = ask("GET", ALERTS + path)
-        theirs = oracle.get(f"/ops/collections/{shelf['id']}/{path}", auth=("a", "b"), headers={"Accept": TAXII})
-        if [ours.status_code, theirs.status_code] != [statuses[0], statuses[-1]] or (statuses == [200] and gist(ours.json()) != gist(theirs.json)):
-            differences.append((path, ours.status_code, theirs.status_code, gist(ours.json()), gist(theirs.json)))
+        ours = send("GET", ALERTS + path)
+        theirs = oracle.get(f"/ops/collections/{collection['id']}/{path}", auth=("a", "b"), headers={"Accept": TAXII})
+        if [ours.status_code, theirs.status_code] != [statuses[0], statuses[-1]] or (statuses == [200] and summary(ours.json()) != summary(theirs.json)):
+            differences.append((path, ours.status_code, theirs.status_code, summary(ours.json()), summary(theirs.json)))
     assert not differences, differences
 
 
-def bad_requests_get_what_the_standard_names():
+def invalid_requests_return_standard_errors():
     envelope = {"Content-Type": TAXII}
     cases = [
         ("GET", "/taxii2/", {"Authorization": "Basic eDp5"}, None, 401), ("POST", "/taxii2/", {}, None, 405),
@@ -104,17 +104,17 @@ def bad_requests_get_what_the_standard_names():
         ("POST", INBOX + "objects/", {"Content-Type": "application/json"}, "{}", 415),
         ("POST", INBOX + "objects/", envelope, "{", 400), ("POST", INBOX + "objects/", envelope, '{"objects": [1]}', 422),
         ("POST", INBOX + "objects/", envelope, '{"objects": []}', 422),
-        ("POST", INBOX + "objects/", envelope, " " * (ask("GET", "/api/ops/").json()["max_content_length"] + 1), 413),
+        ("POST", INBOX + "objects/", envelope, " " * (send("GET", "/api/ops/").json()["max_content_length"] + 1), 413),
     ]
     for method, path, headers, body, status in cases:
-        answer = ask(method, path, headers=headers, data=body)
-        assert (answer.status_code, answer.headers["Content-Type"]) == (status, TAXII), (method, path, answer.text)
-        assert answer.json()["title"] and answer.json()["http_status"] == str(status)
-    assert ask("GET", ALERTS + "objects?limit=1").headers["Location"] == ALERTS + "objects/?limit=1"
+        response = send(method, path, headers=headers, data=body)
+        assert (response.status_code, response.headers["Content-Type"]) == (status, TAXII), (method, path, response.text)
+        assert response.json()["title"] and response.json()["http_status"] == str(status)
+    assert send("GET", ALERTS + "objects?limit=1").headers["Location"] == ALERTS + "objects/?limit=1"
     assert call("GET", "/inbox")["items"] == []
 
 
-def a_person_releases_what_a_tool_submits():
+def inbox_submissions_require_manual_release():
     inbox = collections(token("tool", "clear"))["inbox"]
     indicator = stix2.v21.Indicator(pattern="[domain-name:value = 'sent.example']", pattern_type="stix")
     report = stix2.v21.Report(name="From a tool", published="2026-03-04T05:06:07Z", object_refs=[indicator.id])
@@ -132,7 +132,7 @@ def a_person_releases_what_a_tool_submits():
     assert (status.status, status.success_count, call("GET", f"/alerts/{alert}")["title"]) == ("complete", 2, "From a tool")
 
     status = submit(indicator, report.new_version(name="Nonsense"))
-    assert "other readers" in vatra("inbox", "release", status.id, "--to", "LT", code=1)
+    assert "different audience" in vatra("inbox", "release", status.id, "--to", "LT", code=1)
     vatra("inbox", "reject", status.id, "--reason", "not ours")
     status.refresh()
     assert "not ours" in status.failures[0]["message"]
@@ -141,54 +141,54 @@ def a_person_releases_what_a_tool_submits():
 
 
 class Poller:
-    """Takes one page at a turn, keeps only newer versions, and refuses a reference to what it does not have.
+    """Simulated TAXII client. Fetches one page per poll, keeps the newest version of each object, and fails on dangling references.
 
-    `opencti` follows `next`, then asks from the last date_added, cut to milliseconds. `dates` knows no `next`.
-    `modified` takes the newest `modified` for `added_after`.
+    Strategies: `opencti` follows `next`, then polls from the last date_added, truncated to milliseconds. `dates` ignores
+    `next`. `modified` uses the newest `modified` as `added_after`.
     """
 
-    def __init__(self, manner, limit):
-        self.manner, self.query, self.held = manner, {"limit": limit}, {}
+    def __init__(self, strategy, limit):
+        self.strategy, self.query, self.objects = strategy, {"limit": limit}, {}
 
-    def turn(self):
-        answer = ask("GET", ALERTS + "objects/", params=self.query)
-        page = answer.json()
+    def poll(self):
+        response = send("GET", ALERTS + "objects/", params=self.query)
+        page = response.json()
         for item in page.get("objects", []):
             for field, value in item.items():
-                assert not field.endswith(("_ref", "_refs")) or set(value if field[-1] == "s" else [value]) <= self.held.keys()
-            if item["id"] not in self.held or item.get("modified", "") > self.held[item["id"]].get("modified", ""):
-                self.held[item["id"]] = item
-        self.query["next"] = page.get("next") if self.manner != "dates" else None
+                assert not field.endswith(("_ref", "_refs")) or set(value if field[-1] == "s" else [value]) <= self.objects.keys()
+            if item["id"] not in self.objects or item.get("modified", "") > self.objects[item["id"]].get("modified", ""):
+                self.objects[item["id"]] = item
+        self.query["next"] = page.get("next") if self.strategy != "dates" else None
         if page and not self.query["next"]:
-            last = answer.headers["X-TAXII-Date-Added-Last"]
+            last = response.headers["X-TAXII-Date-Added-Last"]
             dates = {"opencti": last[:23] + "Z", "dates": last, "modified": page["objects"][-1].get("modified")}
-            self.query["added_after"] = dates[self.manner]
+            self.query["added_after"] = dates[self.strategy]
         return page.get("more")
 
     def finish(self):
-        assert any(not self.turn() for _ in range(2000)), "it never ends"
-        return self.held
+        assert any(not self.poll() for _ in range(2000)), "pagination did not terminate"
+        return self.objects
 
 
-def pollers_miss_nothing_while_alerts_come_and_change():
-    chance, alerts = random.Random(1), []
-    pollers = [Poller(manner, limit) for manner in ("opencti", "dates", "modified") for limit in (37, 400)]
+def pollers_converge_during_concurrent_writes():
+    rng, alerts = random.Random(1), []
+    pollers = [Poller(strategy, limit) for strategy in ("opencti", "dates", "modified") for limit in (37, 400)]
     for step in range(60):
         if step == 30:
             publish(indicators=[{"iid": f"i{n}", "type": "domain", "value": f"{n}.large.example"} for n in range(1100)])
-        elif step < 3 or chance.random() < 0.5:
+        elif step < 3 or rng.random() < 0.5:
             alerts.append(publish(**FULL))
         else:
-            call("PATCH", f"/alerts/{chance.choice(alerts)}", {"title": f"Step {step}", "indicators": {"remove": [chance.choice("abc")]}})
-        for poller in chance.sample(pollers, 3):
-            poller.turn()
-    truth = Poller("dates", 1000).finish()
-    assert sum(item.get("name", "").endswith(".large.example") for item in truth.values()) == 1100
-    assert all(poller.finish() == truth for poller in pollers)
+            call("PATCH", f"/alerts/{rng.choice(alerts)}", {"title": f"Step {step}", "indicators": {"remove": [rng.choice("abc")]}})
+        for poller in rng.sample(pollers, 3):
+            poller.poll()
+    expected = Poller("dates", 1000).finish()
+    assert sum(item.get("name", "").endswith(".large.example") for item in expected.values()) == 1100
+    assert all(poller.finish() == expected for poller in pollers)
 
 
-the_tools_of_stix_read_every_collection()
-medallion_answers_alike()
-bad_requests_get_what_the_standard_names()
-a_person_releases_what_a_tool_submits()
-pollers_miss_nothing_while_alerts_come_and_change()
+stix_tools_parse_every_collection()
+responses_match_medallion()
+invalid_requests_return_standard_errors()
+inbox_submissions_require_manual_release()
+pollers_converge_during_concurrent_writes()

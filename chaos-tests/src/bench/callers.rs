@@ -1,4 +1,4 @@
-//! Callers: what many, slow and repeated requests cost a node and those beside them.
+//! The `callers` benchmark: the cost of numerous, slow and repeated API requests to a node and its other clients.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -13,18 +13,18 @@ use super::latency::{milliseconds, quantile};
 use crate::corpus::Corpus;
 use crate::lab::Lab;
 
-/// Entries of the catalogue, as many as the real one had in August 2025.
+/// Number of catalogue entries, equal to the size of the CISA KEV catalogue in August 2025.
 const ENTRIES: usize = 1_404;
-/// Entries that its next state changes.
+/// Number of entries that change in the second version of the catalogue.
 const CHANGED: usize = 40;
-/// Requests for a page that nobody reads.
+/// Number of page requests whose responses are never read.
 const UNREAD: usize = 60;
-/// Alerts of a page, with so many bytes each.
+/// Number of alerts in the large page. Each has a body of `LARGE_BYTES`.
 const LARGE_ALERTS: u64 = 400;
 const LARGE_BYTES: usize = 60_000;
-/// Subscribers for whom nothing comes.
+/// Number of subscribers whose filter matches no event.
 const IDLE_SUBSCRIBERS: usize = 1_000;
-/// Alerts published beside them, and before they come.
+/// Number of alerts published in each phase, without and with the idle subscribers.
 const PUBLISHED: u64 = 1_000;
 
 pub(super) fn measure(lab: &Lab, corpus: &Corpus) -> anyhow::Result<Vec<(Figure, f64)>> {
@@ -44,7 +44,7 @@ pub(super) fn measure(lab: &Lab, corpus: &Corpus) -> anyhow::Result<Vec<(Figure,
     ])
 }
 
-/// Imports a catalogue, then its next state.
+/// Imports a catalogue, then returns the time taken to import an updated version of it.
 fn reimport(lab: &Lab) -> anyhow::Result<Duration> {
     let file = lab.dir().join("catalogue.json");
     let import = |text: String| -> anyhow::Result<(Value, Duration)> {
@@ -80,7 +80,7 @@ fn catalogue(day: &str, changed: usize) -> String {
     .to_string()
 }
 
-/// Publishes one alert after the other at the first node: the 99th of a hundred waits for its answer, in milliseconds.
+/// Publishes alerts sequentially on the first node and returns the p99 acknowledgement latency in milliseconds.
 fn publish(lab: &Lab, corpus: &Corpus, numbers: std::ops::Range<u64>) -> anyhow::Result<f64> {
     let mut latencies = Vec::new();
     for number in numbers {
@@ -94,7 +94,7 @@ fn publish(lab: &Lab, corpus: &Corpus, numbers: std::ops::Range<u64>) -> anyhow:
     Ok(quantile(&latencies, 0.99))
 }
 
-/// What the first node takes more at most while nobody reads the pages that it was asked for.
+/// Returns the peak growth of the first node's resident memory, in bytes, while clients leave large responses unread.
 fn unread_pages(lab: &Lab, corpus: &Corpus) -> anyhow::Result<u64> {
     let mut lines = Vec::new();
     for number in 0..LARGE_ALERTS {
@@ -115,7 +115,9 @@ fn unread_pages(lab: &Lab, corpus: &Corpus) -> anyhow::Result<u64> {
     Ok(peak - before)
 }
 
-/// Opens connections that send a request and do not read its answer, but for the first bytes if asked to.
+/// Opens `count` connections that each send `request` and leave the response unread.
+///
+/// If `reads_head` is set, each connection reads the start of the status line and checks for status 200.
 fn open(lab: &Lab, request: &str, count: usize, reads_head: bool) -> anyhow::Result<Vec<TcpStream>> {
     let (address, token) = (lab.node(0).api(), lab.client(0).token().to_owned());
     let open = |_| {

@@ -1,6 +1,6 @@
-//! Many connections to one node: clients that publish without a pause, and subscribers that all get every alert.
+//! The `publishers` and `subscribers` benchmarks: many concurrent connections to one node.
 //!
-//! One thread plays them all and speaks no more HTTP than it must, because it shares the processors with the node.
+//! A single thread drives all clients with a minimal HTTP implementation, because it shares the CPUs with the node.
 
 use std::time::{Duration, Instant};
 
@@ -14,18 +14,18 @@ use super::{Figure, cpu_microseconds};
 use crate::corpus::Corpus;
 use crate::lab::Lab;
 
-/// Clients that publish at the same time.
+/// Number of concurrent publishers.
 pub(super) const PUBLISHERS: usize = 32;
-/// How long they publish.
+/// Duration of each publishing phase.
 const PUBLISH_DURATION: Duration = Duration::from_secs(5);
-/// Alerts that each of them publishes in turn, again and again.
+/// Number of distinct alerts that each publisher cycles through.
 const DRAFTS: u64 = 200;
 
-/// Subscribers of one node.
+/// Number of subscribers on the node.
 pub(super) const SUBSCRIBERS: usize = 1_000;
-/// What they get.
+/// Number and rate of the alerts delivered to the subscribers.
 const PACE: Pace = Pace { alerts: 750, per_second: 50 };
-/// How long the last deliveries may take.
+/// Timeout for the remaining deliveries after the last publish.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) fn measure_publishers(lab: &Lab, corpus: &Corpus) -> anyhow::Result<Vec<(Figure, f64)>> {
@@ -41,7 +41,8 @@ pub(super) fn measure_publishers(lab: &Lab, corpus: &Corpus) -> anyhow::Result<V
     })
 }
 
-/// Alerts a second of all clients together, and the median wait for an answer in milliseconds.
+/// Runs `clients` closed-loop publishers. Returns their total rate in alerts per second and the median latency in
+/// milliseconds.
 async fn publish_closed_loop(lab: &Lab, corpus: &Corpus, clients: usize) -> anyhow::Result<(f64, f64)> {
     let mut ready = Vec::new();
     for first in (0..).step_by(DRAFTS as usize).take(clients) {
@@ -110,7 +111,7 @@ fn headers(lab: &Lab) -> String {
     format!("Host: {}\r\nAuthorization: Bearer {}\r\n", lab.node(0).api(), lab.client(0).token())
 }
 
-/// The request that publishes an alert of the corpus.
+/// Builds the HTTP request that publishes alert `number` of the corpus.
 fn publish_request(lab: &Lab, corpus: &Corpus, number: u64) -> String {
     let body = corpus.alert(number).to_string();
     let (headers, length) = (headers(lab), body.len());
@@ -119,7 +120,7 @@ fn publish_request(lab: &Lab, corpus: &Corpus, number: u64) -> String {
     )
 }
 
-/// A connection to the first node.
+/// A minimal HTTP/1.1 connection to the first node.
 struct Connection {
     socket: BufReader<TcpStream>,
     line: String,
@@ -132,7 +133,7 @@ impl Connection {
         Ok(Connection { socket: BufReader::new(socket), line: String::new() })
     }
 
-    /// Sends a request and reads an answer with this status, with its body if it says a length.
+    /// Sends `request` and checks that the response has `status`. Consumes the body if it has a `content-length`.
     async fn send(&mut self, request: &str, status: &str) -> anyhow::Result<()> {
         self.socket.write_all(request.as_bytes()).await?;
         let line = self.next_line().await?;
@@ -147,7 +148,7 @@ impl Connection {
         Ok(())
     }
 
-    /// When each of the stream's next new alerts came.
+    /// Returns the arrival times of the next `count` `vatra.alert.created` events on the stream.
     async fn arrivals(mut self, count: u64) -> anyhow::Result<Vec<Instant>> {
         let mut arrivals = Vec::new();
         while (arrivals.len() as u64) < count {

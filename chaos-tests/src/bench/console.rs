@@ -1,4 +1,4 @@
-//! The console: how soon a person on watch sees what there is.
+//! The `console` benchmark: board latency and console start-up time, as a duty officer experiences them.
 
 use std::ops::Range;
 use std::path::Path;
@@ -13,17 +13,17 @@ use crate::clients;
 use crate::corpus::Corpus;
 use crate::lab::{LINKED_SECONDS_MAX, Lab, LabConfig};
 
-/// Alerts in force while the board is asked for and alerts arrive.
+/// Number of active alerts while board latency and alert arrival are measured.
 const BOARD_ALERTS: u64 = 1_000;
-/// Alerts in force while the console starts.
+/// Number of active alerts while console start-up is measured.
 pub(super) const ALERTS: u64 = 10_000;
-/// How often the board is asked for.
+/// Number of times the board is fetched.
 const BOARD_FETCHES: usize = 300;
-/// How long both nodes may take to hold all alerts.
+/// Maximum time for both nodes to converge, in seconds.
 const CONVERGE_SECONDS_MAX: u64 = 60;
 
 pub(super) fn measure(corpus: &Corpus, dir: Option<&Path>) -> anyhow::Result<Vec<(Figure, f64)>> {
-    // Only the first two have a node that runs.
+    // The charter lists all members, but only the first two run a node.
     let mut plan = LabConfig::of(&ALL_MEMBERS);
     plan.parent = dir.map(Path::to_owned);
     let mut lab = Lab::new(&plan)?;
@@ -48,14 +48,14 @@ pub(super) fn measure(corpus: &Corpus, dir: Option<&Path>) -> anyhow::Result<Vec
     Ok(figures)
 }
 
-/// Publishes alerts at the first node until the second has them, too.
+/// Publishes alerts on the first node and waits until the second node has them.
 fn fill(lab: &Lab, corpus: &Corpus, numbers: Range<u64>) -> anyhow::Result<()> {
     lab.client(0).bulk(corpus.lines(numbers))?;
     lab.wait_converged(&[0, 1], CONVERGE_SECONDS_MAX)?;
     Ok(())
 }
 
-/// Milliseconds for all pages of a board, in their order.
+/// Fetches all pages of the board repeatedly and returns the sorted latencies in milliseconds.
 fn read_boards(lab: &Lab) -> anyhow::Result<Vec<f64>> {
     let client = lab.client(0);
     let mut latencies = Vec::with_capacity(BOARD_FETCHES);
@@ -75,7 +75,7 @@ fn read_boards(lab: &Lab) -> anyhow::Result<Vec<f64>> {
     Ok(latencies)
 }
 
-/// The cursor at the end of a page; the page itself is read when the clock has stopped.
+/// Extracts the cursor from the end of a page. Avoids parsing the JSON, which must not count towards the latency.
 fn next_page(page: &str) -> Option<&str> {
     let (_, end) = page.rsplit_once("],\"next\":\"")?;
     end.split('"').next()

@@ -1,121 +1,121 @@
-//! The figures, and what each should be.
+//! Benchmark figures with their labels, units and targets.
 
-/// A figure of the report.
+/// A measurement in the benchmark report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Figure {
-    /// Publish to acknowledgement.
+    /// Median latency from publish to acknowledgement.
     AckP50,
-    /// Publish to acknowledgement.
+    /// p99 latency from publish to acknowledgement.
     AckP99,
-    /// Publish to acknowledgement.
+    /// Maximum latency from publish to acknowledgement.
     AckMax,
-    /// Publish to a subscriber at another node.
+    /// Median latency from publish to a subscriber on another node.
     DeliveredP50,
-    /// Publish to a subscriber at another node.
+    /// p99 latency from publish to a subscriber on another node.
     DeliveredP99,
-    /// Publish to a subscriber at another node.
+    /// Maximum latency from publish to a subscriber on another node.
     DeliveredMax,
-    /// Wire bytes for an alert published alone, all copies, by the links' counters.
+    /// Network bytes per individually published alert, over all links, from the link counters.
     SingleWire,
-    /// The same at the interface.
+    /// Network bytes per individually published alert, measured at the interface.
     SingleWireInterface,
-    /// Processor time of all nodes for an alert published alone.
+    /// CPU time of all nodes per individually published alert.
     SingleCpu,
-    /// Alerts a second of one client that publishes without a pause.
+    /// Alerts per second of one closed-loop publisher.
     OneClientRate,
-    /// Its wait for each answer.
+    /// Median acknowledgement latency of one closed-loop publisher.
     OneClientP50,
-    /// Alerts a second of 32 such clients together.
+    /// Total alerts per second of 32 closed-loop publishers.
     ManyClientsRate,
-    /// Their wait for each answer.
+    /// Median acknowledgement latency of 32 closed-loop publishers.
     ManyClientsP50,
-    /// Publish to each of 1,000 subscribers.
+    /// Median latency from publish to each of 1,000 subscribers.
     SubscribersP50,
-    /// The same.
+    /// p99 latency from publish to each of 1,000 subscribers.
     SubscribersP99,
-    /// What they cost their node.
+    /// CPU load of a node that serves 1,000 subscribers.
     SubscribersCpu,
-    /// Publish to a subscriber at each of 12 other nodes.
+    /// Median latency from publish to a subscriber on each of 12 other nodes.
     MembersP50,
-    /// The same.
+    /// p99 latency from publish to a subscriber on each of 12 other nodes.
     MembersP99,
-    /// Processor time of 13 nodes for an alert.
+    /// CPU time of 13 nodes per alert.
     MembersCpu,
-    /// What one of them takes while nothing is published.
+    /// CPU load of one idle node in a mesh of 13.
     IdleCpu,
-    /// Alerts a second until every node holds them.
+    /// Bulk import rate, measured until every node has stored all alerts.
     Rate,
-    /// Alerts a second until they are acknowledged.
+    /// Bulk import rate, measured until all alerts are acknowledged.
     AckRate,
-    /// The rate of the last tenth of a large import over that of the first.
+    /// Ratio of the import rate in the last tenth of a large import to the rate in the first tenth.
     LastTenth,
-    /// Processor time of all nodes for an alert.
+    /// CPU time of all nodes per imported alert.
     Cpu,
-    /// Wire bytes for an alert, all copies, by the links' counters.
+    /// Network bytes per imported alert, over all links, from the link counters.
     Wire,
-    /// The same at the interface.
+    /// Network bytes per imported alert, measured at the interface.
     WireInterface,
-    /// Largest memory of any node.
+    /// Highest peak resident memory of any node.
     Memory,
-    /// Disk of the node that takes most, for an alert.
+    /// Disk usage per alert on the node with the largest store.
     Disk,
-    /// From the heal to linked again.
+    /// Time from the end of a partition until all links are up.
     Relinked,
-    /// From the heal to equal digests.
+    /// Time from the end of a partition until all digests are equal.
     Healed,
-    /// Wire bytes after the heal over payload bytes that were missing, by the links' counters.
+    /// Ratio of the bytes sent after a partition to the missing payload bytes, from the link counters.
     HealWire,
-    /// The same at the interface.
+    /// Ratio of the bytes sent after a partition to the missing payload bytes, measured at the interface.
     HealWireInterface,
-    /// Start after an orderly stop until it serves.
+    /// Time until a node serves requests after a clean stop.
     RestartStopped,
-    /// Start after a kill until it serves.
+    /// Time until a node serves requests after being killed.
     RestartKilled,
-    /// Memory of the restarted node.
+    /// Resident memory of the restarted node.
     RestartMemory,
-    /// A catalogue of 1,404 entries imported again, 40 of them changed.
+    /// Time to re-import a catalogue of 1,404 entries, of which 40 have changed.
     ImportAgain,
-    /// What 60 pages of large alerts that nobody reads take of a node's memory.
+    /// Memory used by 60 unread responses that contain large alerts.
     UnreadPages,
-    /// Publish to acknowledgement, one caller alone.
+    /// p99 acknowledgement latency with a single client.
     AckP99Alone,
-    /// The same beside 1,000 subscribers for whom nothing comes.
+    /// p99 acknowledgement latency with 1,000 idle subscribers.
     AckP99WithIdle,
-    /// The second over the first.
+    /// Ratio of the p99 acknowledgement latency with idle subscribers to the latency without them.
     IdleSlowdown,
-    /// All of a board with 1,000 alerts and 13 members.
+    /// Median time to fetch a complete board with 1,000 alerts and 13 members.
     BoardP50,
-    /// The same.
+    /// p99 time to fetch a complete board with 1,000 alerts and 13 members.
     BoardP99,
-    /// An alert of another node, from its acknowledgement until it stands on the board in a browser.
+    /// Median time from the acknowledgement on another node until the alert appears on the board in a browser.
     ArrivalP50,
-    /// The same.
+    /// Maximum time from the acknowledgement on another node until the alert appears on the board in a browser.
     ArrivalMax,
-    /// What an open console costs its node.
+    /// CPU load that an open console causes on its node.
     OpenConsole,
-    /// A page of 1,000 STIX objects.
+    /// p99 time to fetch a TAXII page of 1,000 STIX objects.
     TaxiiPage,
-    /// Events a second to one receiver.
+    /// Webhook events per second to one receiver.
     Webhooks,
-    /// How much longer a bulk import takes beside 100 sinks.
+    /// Additional duration of a bulk import when 100 sinks are configured, in percent.
     SinksCost,
-    /// The rate of a sealed bulk import over that of an open one.
+    /// Ratio of the sealed bulk import rate to the unsealed rate.
     SealedBulk,
-    /// A reload of the console until the board has alerts, of 10,000.
+    /// Time from a console reload until the board shows alerts, with 10,000 alerts stored.
     ConsoleStart,
 }
 
-/// Which side of a number is good.
+/// An inclusive bound that a figure should satisfy.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Target {
-    /// No more than this.
+    /// Upper bound.
     AtMost(f64),
-    /// No less than this.
+    /// Lower bound.
     AtLeast(f64),
 }
 
 impl Target {
-    /// Whether a value is good.
+    /// Returns whether `value` satisfies the bound.
     pub fn is_met(self, value: f64) -> bool {
         match self {
             Target::AtMost(bound) => value <= bound,
@@ -123,14 +123,14 @@ impl Target {
         }
     }
 
-    /// The bound's number.
+    /// Returns the value of the bound.
     pub fn bound(self) -> f64 {
         match self {
             Target::AtMost(bound) | Target::AtLeast(bound) => bound,
         }
     }
 
-    /// As it is printed.
+    /// Formats the bound for the report, for example `<= 0.8`.
     pub fn label(self) -> String {
         match self {
             Target::AtMost(bound) => format!("<= {bound}"),
@@ -139,23 +139,23 @@ impl Target {
     }
 }
 
-/// How a figure is reported.
+/// The label, unit and targets of a figure.
 #[derive(Clone, Copy, Debug)]
 pub struct FigureSpec {
-    /// The scenario.
+    /// Name of the scenario that produces the figure.
     pub scenario: &'static str,
-    /// What is measured.
+    /// Description of the measured quantity.
     pub description: &'static str,
-    /// Its unit.
+    /// Unit of the value; empty or `x` for a ratio.
     pub unit: &'static str,
-    /// What this version must reach.
+    /// Target that the current version must meet.
     pub required: Option<Target>,
-    /// Where the project wants to be.
+    /// Long-term goal.
     pub goal: Option<Target>,
 }
 
 impl Figure {
-    /// Name, unit and targets.
+    /// Returns the label, unit and targets of this figure.
     pub fn spec(self) -> FigureSpec {
         use Target::{AtLeast, AtMost};
         let (scenario, description, unit, required, goal) = match self {

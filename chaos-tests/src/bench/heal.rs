@@ -1,4 +1,4 @@
-//! Heal: one node is cut off, both sides write, then the time and the bytes until all are equal.
+//! The `heal` benchmark: time and traffic needed to converge after a partition during which both sides publish.
 
 use std::time::{Duration, Instant};
 
@@ -9,17 +9,17 @@ use super::{Figure, WireMeter, wire_figures};
 use crate::corpus::Corpus;
 use crate::lab::{Client, Lab};
 
-/// Length of the cut.
+/// Duration of the partition.
 pub(super) const PARTITION_DURATION: Duration = Duration::from_secs(30);
-/// Alerts written on each side meanwhile, evenly over the cut.
+/// Number of alerts published on each side, at a constant rate.
 pub(super) const ALERTS_PER_SIDE: u32 = 2_000;
-/// Share of the cut in which they are written; the rest lets the far side settle.
+/// Part of the partition during which alerts are published. The remainder lets the connected nodes converge.
 const PUBLISH_DURATION: Duration = Duration::from_secs(28);
-/// The drill's own end, in case this program dies.
+/// Duration of the drill in seconds. Its expiry ends the partition if this process dies.
 const CUT_SECONDS_MAX: u64 = 120;
-/// How long the nodes may take to be equal again.
+/// Maximum time for the nodes to converge, in seconds.
 const HEAL_SECONDS_MAX: u64 = 120;
-/// How long the cut may take to show.
+/// Maximum time for the links to go down after the cut, in seconds.
 const DISCONNECT_SECONDS_MAX: u64 = 20;
 
 const ISOLATED: usize = 0;
@@ -49,14 +49,14 @@ pub(super) fn measure(lab: &Lab, corpus: &Corpus) -> anyhow::Result<Vec<(Figure,
     lab.wait_alert_count(u64::from(ALERTS_PER_SIDE) * 2, HEAL_SECONDS_MAX)?;
     let equal = healed.elapsed().as_secs_f64();
     let wire = meter.read()?;
-    // Each other node lacks what the cut-off one wrote, and it lacks what the others wrote.
+    // Every connected node is missing the isolated node's alerts, and the isolated node is missing theirs.
     let missing = isolated_bytes * others.len() as u64 + majority_bytes;
     let mut figures = vec![(Figure::Relinked, relinked), (Figure::Healed, equal)];
     figures.extend(wire_figures(Figure::HealWire, Figure::HealWireInterface, wire, missing as f64));
     Ok(figures)
 }
 
-/// Publishes one side's alerts evenly; gives their JSON bytes.
+/// Publishes the alerts of one side at a constant rate and returns their total JSON size in bytes.
 fn write(client: &Client, corpus: &Corpus, first: u64) -> anyhow::Result<u64> {
     let begin = Instant::now();
     let mut bytes = 0;

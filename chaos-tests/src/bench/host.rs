@@ -1,4 +1,4 @@
-//! What the benchmark ran on: figures mean nothing without it.
+//! Description of the benchmark host, which is needed to interpret the results.
 
 use std::fmt;
 use std::fs::{self, File};
@@ -10,10 +10,10 @@ use std::time::Instant;
 use anyhow::Context;
 use serde::Serialize;
 
-/// Small appends whose fsync is timed.
+/// Number of small appends used to measure fsync latency.
 const FSYNCS: usize = 200;
 
-/// Facts of the machine at the start.
+/// Hardware, software and load of the host when the benchmark starts.
 #[derive(Clone, Debug, Serialize)]
 pub(super) struct Host {
     processor: String,
@@ -28,7 +28,7 @@ pub(super) struct Host {
 }
 
 impl Host {
-    /// Looks at this machine and at the folder in which the nodes will write.
+    /// Inspects this host and the file system of `parent`, where the nodes will store their data.
     pub(super) fn inspect(parent: &Path) -> anyhow::Result<Host> {
         let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
         let after = |text: &str, name: &str| {
@@ -69,7 +69,7 @@ impl fmt::Display for Host {
     }
 }
 
-/// The type of the file system with the longest mount point above the folder.
+/// Returns the type of the file system that contains `dir`, by the longest matching mount point.
 fn file_system(dir: &Path, mounts: &str) -> String {
     let dir = dir.canonicalize().unwrap_or_else(|_| dir.to_owned());
     let mounts = mounts.lines().filter_map(|line| {
@@ -94,7 +94,7 @@ fn fsync_p50_ms(parent: &Path) -> anyhow::Result<f64> {
     Ok(times[FSYNCS / 2].as_secs_f64() * 1e3)
 }
 
-/// The commit of the checkout, with a mark when files differ from it.
+/// Returns the abbreviated commit of the checkout, followed by `+changes` if the working tree is dirty.
 fn commit() -> String {
     let git = |arguments: &[&str]| {
         let output = Command::new("git").arg("-C").arg(env!("CARGO_MANIFEST_DIR")).args(arguments).output().ok()?;

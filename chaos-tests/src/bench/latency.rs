@@ -1,4 +1,4 @@
-//! Latency: alerts one at a time at every node in turn, with a subscriber at each.
+//! The `latency` benchmark: single alerts published round-robin on all nodes, with one subscriber per node.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -9,14 +9,14 @@ use super::{Figure, WireMeter, cpu_microseconds, wire_figures};
 use crate::corpus::Corpus;
 use crate::lab::{Lab, Start, StreamSubscriber};
 
-/// What the scenario publishes.
+/// Number and rate of the measured alerts.
 pub(super) const PACE: Pace = Pace { alerts: 1_500, per_second: 50 };
-/// Alerts before, that are not measured.
+/// Number of warm-up alerts, which are not measured.
 const WARM_UP: u64 = 100;
-/// How long the last deliveries may take.
+/// Maximum time to wait for the remaining deliveries, in seconds.
 const DELIVERY_SECONDS_MAX: u64 = 10;
 
-/// How many alerts are measured, and their rate.
+/// The number of alerts to measure and their publishing rate.
 #[derive(Clone, Copy)]
 pub(super) struct Pace {
     pub(super) alerts: u64,
@@ -24,21 +24,21 @@ pub(super) struct Pace {
 }
 
 impl Pace {
-    /// When the alert of a turn is due, counted from the first.
+    /// Returns the time at which alert `index` is due, relative to the first alert.
     pub(super) fn due(self, index: u32) -> Duration {
         Duration::from_secs(1) * index / self.per_second
     }
 }
 
-/// What alerts that were published one at a time came to.
+/// Measurements of individually published alerts.
 pub(super) struct LatencySamples {
-    /// Milliseconds until each answer, sorted.
+    /// Acknowledgement latencies in milliseconds, sorted.
     acknowledged: Vec<f64>,
-    /// Milliseconds until each delivery at another node, sorted.
+    /// Latencies of delivery to other nodes in milliseconds, sorted.
     pub(super) delivered: Vec<f64>,
-    /// Processor time of all nodes for one alert, in microseconds.
+    /// CPU time of all nodes per alert, in microseconds.
     pub(super) cpu: f64,
-    /// Bytes of all alerts, by the links' counters and at the interface.
+    /// Total network bytes, from the link counters and from the interface.
     wire: (f64, Option<f64>),
 }
 
@@ -63,7 +63,7 @@ pub(super) fn measure(lab: &Lab, corpus: &Corpus) -> anyhow::Result<Vec<(Figure,
     Ok(figures)
 }
 
-/// Publishes at the nodes in turn, with a subscriber at each.
+/// Publishes round-robin on all nodes after a warm-up, and measures delivery to one subscriber per node.
 pub(super) fn publish_and_follow(lab: &Lab, corpus: &Corpus, pace: Pace) -> anyhow::Result<LatencySamples> {
     publish(lab, corpus, 0..WARM_UP, pace)?;
     lab.wait_alert_count(WARM_UP, DELIVERY_SECONDS_MAX)?;
@@ -96,7 +96,7 @@ pub(super) fn publish_and_follow(lab: &Lab, corpus: &Corpus, pace: Pace) -> anyh
     Ok(LatencySamples { acknowledged, delivered, cpu: cpu / sent.len() as f64, wire })
 }
 
-/// Publishes at the nodes in turn, at the rate.
+/// Publishes alerts round-robin on all nodes at the rate of `pace`. Returns the publications by alert ID.
 fn publish(
     lab: &Lab,
     corpus: &Corpus,
@@ -121,7 +121,7 @@ pub(super) fn milliseconds(time: Duration) -> f64 {
     time.as_secs_f64() * 1e3
 }
 
-/// The value below which this share of a sorted list lies (nearest rank).
+/// Returns the `fraction` quantile of `sorted` by the nearest-rank method, or NaN if the slice is empty.
 pub(super) fn quantile(sorted: &[f64], fraction: f64) -> f64 {
     let rank = (sorted.len() as f64 * fraction).ceil() as usize;
     sorted.get(rank.saturating_sub(1)).copied().unwrap_or(f64::NAN)

@@ -1,4 +1,4 @@
-//! A whole federation as processes on one machine: what an idle node costs, and an alert that goes to twelve others.
+//! The `members` benchmark: idle CPU load and delivery latency in a 13-node federation on one host.
 
 use std::time::{Duration, Instant};
 
@@ -7,11 +7,11 @@ use super::{Figure, cpu_microseconds};
 use crate::corpus::Corpus;
 use crate::lab::Lab;
 
-/// What the scenario publishes.
+/// Number and rate of the measured alerts.
 pub(super) const PACE: Pace = Pace { alerts: 600, per_second: 20 };
-/// Time in which the nodes tell each other of their new links.
+/// Time allowed for the nodes to announce their new links to each other.
 const SETTLE_DURATION: Duration = Duration::from_secs(10);
-/// How long idle nodes are watched.
+/// Duration of the idle measurement.
 const IDLE: Duration = Duration::from_secs(20);
 
 pub(super) fn measure(lab: &Lab, corpus: &Corpus) -> anyhow::Result<Vec<(Figure, f64)>> {

@@ -1,4 +1,4 @@
-//! What other programs get: pages of TAXII and webhooks, and what sinks and sealing cost a bulk import.
+//! The `outputs` benchmark: TAXII paging, webhook throughput, and the overhead of sinks and sealing on a bulk import.
 
 use std::path::Path;
 use std::time::Instant;
@@ -16,7 +16,7 @@ const PAGES: usize = 200;
 const WEBHOOKS: usize = 20_000;
 const SINKS: u64 = 100;
 const ALERTS_PER_REQUEST: u64 = 5_000;
-/// One alert in so many is for one of the sinks.
+/// Every `MATCH_EVERY`-th alert matches one of the sinks.
 const MATCH_EVERY: u64 = 100;
 
 pub(super) fn measure(corpus: &Corpus, alerts: u64, dir: Option<&Path>) -> anyhow::Result<Vec<(Figure, f64)>> {
@@ -29,7 +29,7 @@ pub(super) fn measure(corpus: &Corpus, alerts: u64, dir: Option<&Path>) -> anyho
             &["kind=request", &format!("sector={}", sink_filter(sink).0), &format!("severity={}", sink_filter(sink).1)],
         )?;
     }
-    // In turns, so that a slow minute of the machine hits all alike.
+    // Interleave the three imports, so that a slow period of the host affects them equally.
     let mut seconds = [0.0; 3];
     for first in (0..alerts).step_by(ALERTS_PER_REQUEST as usize) {
         for (index, lab) in [&plain, &with_sinks, &sealed].into_iter().enumerate() {
@@ -52,7 +52,7 @@ pub(super) fn measure(corpus: &Corpus, alerts: u64, dir: Option<&Path>) -> anyho
     ])
 }
 
-/// Sector and severity that one sink alone wants.
+/// Returns a combination of sector and severity that only the given sink subscribes to.
 fn sink_filter(sink: u64) -> (&'static str, &'static str) {
     use vatra_model::schema::enums::{Sector, Severity};
     (Sector::ALL[sink as usize / 5].as_str(), Severity::ALL[sink as usize % 5].as_str())
@@ -70,7 +70,7 @@ fn line(corpus: &Corpus, number: u64, is_sealed: bool) -> String {
     format!("{alert}\n")
 }
 
-/// Milliseconds for pages of 1,000 objects, in their order.
+/// Fetches TAXII pages of 1,000 objects and returns the sorted latencies in milliseconds.
 fn pages(lab: &Lab) -> anyhow::Result<Vec<f64>> {
     let (mut next, mut latencies) = (String::new(), Vec::new());
     for _ in 0..PAGES {
@@ -85,7 +85,7 @@ fn pages(lab: &Lab) -> anyhow::Result<Vec<f64>> {
     Ok(latencies)
 }
 
-/// Events a second that one receiver gets of a backlog.
+/// Replays the node's backlog to one webhook receiver and returns the rate in events per second.
 fn webhooks(lab: &Lab, count: usize) -> anyhow::Result<f64> {
     let receiver = Receiver::start()?;
     receiver.subscribe(lab.client(0), "all", &[])?;

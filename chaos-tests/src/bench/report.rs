@@ -1,4 +1,4 @@
-//! The table on the terminal and the JSON file.
+//! Benchmark reports: a terminal table and a JSON file.
 
 use std::fs;
 use std::path::Path;
@@ -11,7 +11,7 @@ use super::figure::Target;
 use super::host::Host;
 use super::{Options, Samples};
 
-/// Prints every figure beside its targets.
+/// Prints a table of all figures and their targets.
 pub(super) fn print(values: &Samples) {
     let mut table = Table::new();
     table.load_preset(presets::UTF8_BORDERS_ONLY);
@@ -34,7 +34,7 @@ pub(super) fn print(values: &Samples) {
     println!("{table}");
 }
 
-/// Writes the figures with everything that is needed to read them later.
+/// Writes the figures, the options and the host description to `path` as JSON.
 pub(super) fn write(path: &Path, options: &Options, host: &Host, values: &Samples) -> anyhow::Result<()> {
     let figures: Vec<Value> = values
         .iter()
@@ -75,7 +75,7 @@ fn target(target: Option<Target>, value: f64) -> Value {
     })
 }
 
-/// Lowest, median and highest value.
+/// Returns the minimum, median and maximum of `runs`, which must not be empty.
 fn spread(runs: &[f64]) -> [f64; 3] {
     let mut sorted = runs.to_vec();
     sorted.sort_by(f64::total_cmp);
@@ -85,7 +85,7 @@ fn spread(runs: &[f64]) -> [f64; 3] {
     [sorted[0], median, sorted[sorted.len() - 1]]
 }
 
-/// Three digits that mean something.
+/// Formats `value` with about three significant digits.
 fn format_number(value: f64) -> String {
     match value.abs() {
         size if size >= 100.0 => format!("{value:.0}"),

@@ -1,4 +1,4 @@
-//! Restart: how long a full node takes until it serves again.
+//! The `restart` benchmark: time until a fully loaded node serves requests again.
 
 use anyhow::ensure;
 

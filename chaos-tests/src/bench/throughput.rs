@@ -1,4 +1,4 @@
-//! Throughput: many alerts through the bulk routes of all nodes at once, until all hold all.
+//! The `throughput` benchmark: concurrent bulk imports on all nodes, measured until the nodes converge.
 
 use std::time::{Duration, Instant};
 
@@ -8,15 +8,15 @@ use super::{Figure, WireMeter, cpu_microseconds, wire_figures};
 use crate::corpus::Corpus;
 use crate::lab::{Client, Lab};
 
-/// Lines of one bulk request.
+/// Number of NDJSON lines per bulk request.
 const LINES_PER_REQUEST: u64 = 5_000;
-/// How long everybody may take to hold everything.
+/// Maximum time for all nodes to store all alerts, in seconds.
 const CONVERGE_SECONDS_MAX: u64 = 300;
 
-/// With fewer alerts a tenth of them is too few requests to tell a rate.
+/// Minimum number of alerts for the last-tenth figure. Below it, a tenth spans too few requests to give a rate.
 const LAST_TENTH_ALERTS_MIN: u64 = 500_000;
 
-/// A request that was answered.
+/// Timing of a completed bulk request.
 #[derive(Clone, Copy)]
 struct RequestTiming {
     sent: Instant,
@@ -26,7 +26,7 @@ struct RequestTiming {
 
 pub(super) fn measure(lab: &Lab, corpus: &Corpus, alerts: u64) -> anyhow::Result<Vec<(Figure, f64)>> {
     let shares = shares(alerts, lab.len() as u64);
-    // Made before the clock starts: the sender's work is not the nodes'.
+    // Build the requests before starting the clock, so that only the nodes' work is measured.
     let requests: Vec<Vec<Vec<u8>>> = shares.iter().map(|share| requests(corpus, share.clone())).collect();
     let meter = WireMeter::start(lab)?;
     let cpu = cpu_microseconds(lab)?;
@@ -68,8 +68,9 @@ pub(super) fn measure(lab: &Lab, corpus: &Corpus, alerts: u64) -> anyhow::Result
     Ok(figures)
 }
 
-/// The rate at which the last tenth of all alerts was acknowledged, over that of the first. The alerts of a request count
-/// evenly from when it was sent until it was answered.
+/// Returns the acknowledgement rate of the last tenth of the alerts divided by that of the first tenth.
+///
+/// The alerts of a request are spread evenly over the time between the request and its response.
 fn last_tenth_over_first(begin: Instant, timings: &[RequestTiming]) -> f64 {
     let done_by = |ms: u32| -> f64 {
         let at = begin + Duration::from_millis(ms.into());
@@ -83,7 +84,7 @@ fn last_tenth_over_first(begin: Instant, timings: &[RequestTiming]) -> f64 {
     ms_until(0.1 * all) / (ms_until(all) - ms_until(0.9 * all))
 }
 
-/// Splits alert numbers into one range for each node.
+/// Splits `0..alerts` into one contiguous range per node.
 fn shares(alerts: u64, nodes: u64) -> Vec<std::ops::Range<u64>> {
     (0..nodes).map(|node| alerts * node / nodes..alerts * (node + 1) / nodes).collect()
 }
@@ -121,7 +122,7 @@ mod tests {
     #[test]
     fn last_tenth_ratio_tracks_rate_change() {
         let begin = Instant::now();
-        // Three senders in step, as they are; the second half of their requests may take longer.
+        // Three senders in lockstep, as in the benchmark. The second half of their requests takes `later_ms` each.
         let ratio = |later_ms: u64| {
             let (mut sent, mut timings) = (begin, Vec::new());
             for index in 0..34 {

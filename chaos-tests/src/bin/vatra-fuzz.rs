@@ -1,4 +1,4 @@
-//! `vatra-fuzz`: tries the decoders of bytes from outside with inputs made of a kept corpus.
+//! The `vatra-fuzz` binary: a mutation fuzzer for the decoders of untrusted input.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -7,20 +7,20 @@ use std::time::Duration;
 use chaos_tests::fuzz::{Target, crashes_dir, fuzz, replay};
 use clap::Parser;
 
-/// Fuzzes one target, or all of them one after the other.
+/// Fuzz one decoder, or all decoders in sequence.
 #[derive(Debug, Parser)]
 #[command(name = "vatra-fuzz", version, max_term_width = 100)]
 struct Arguments {
-    /// entry, frame, change, charter, beacon, bundle, saved, or all.
+    /// Target to fuzz: entry, frame, change, charter, beacon, bundle, saved, or all.
     #[arg(default_value = "all")]
     target: String,
-    /// Seconds for each target; 0 tries what is kept and nothing else.
+    /// Fuzzing time per target, in seconds; 0 only replays the saved corpus.
     #[arg(long, default_value_t = 10)]
     seconds: u64,
-    /// The same seed makes the same inputs.
+    /// Random seed; the same seed generates the same inputs.
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Folder for inputs that something does not hold for; the kept ones of the repository by default.
+    /// Directory for failing inputs (default: the target's regression directory in the repository).
     #[arg(long, value_name = "DIR")]
     found: Option<PathBuf>,
 }

@@ -1,4 +1,4 @@
-//! A stream of alerts at every node, as duty officers and sensors would write them.
+//! Background load for the demo: a steady stream of alerts published on every node.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,23 +10,23 @@ use anyhow::{Context, anyhow};
 use crate::corpus::Corpus;
 use crate::lab::{Client, Lab};
 
-/// Each node publishes that often.
+/// Interval between two alerts on one node.
 const PUBLISH_INTERVAL: Duration = Duration::from_millis(150);
-/// Distance between the numbers of two nodes' alerts.
+/// Size of the range of corpus numbers reserved for each node.
 const NUMBERS_PER_NODE: u64 = 100_000;
 
 /// An alert that a node has acknowledged.
 #[derive(Clone, Debug)]
 pub(super) struct AckedAlert {
-    /// Which node.
+    /// Index of the publishing node.
     pub(super) node: usize,
-    /// The alert.
+    /// ID of the alert.
     pub(super) id: String,
-    /// From the request to the acknowledgement.
+    /// Latency from the request to the acknowledgement.
     pub(super) latency: Duration,
 }
 
-/// Publishes at all nodes until it is stopped.
+/// Threads that publish on all nodes until stopped.
 pub(super) struct Feed {
     stop: Arc<AtomicBool>,
     threads: Vec<JoinHandle<anyhow::Result<Vec<AckedAlert>>>>,
@@ -45,7 +45,7 @@ impl Feed {
         Ok(Feed { stop, threads })
     }
 
-    /// Stops and gives what was acknowledged; the first refusal is an error.
+    /// Stops publishing and returns the acknowledged alerts. Fails if any publish request failed.
     pub(super) fn stop(mut self) -> anyhow::Result<Vec<AckedAlert>> {
         self.stop.store(true, Ordering::Relaxed);
         let mut acked = Vec::new();

@@ -1,4 +1,4 @@
-//! The live view of the demo: redrawn in place on a terminal, plain lines elsewhere.
+//! Live display of the demo. Redraws in place on a terminal, and prints plain lines otherwise.
 
 use std::collections::VecDeque;
 use std::io::{IsTerminal, Write};
@@ -12,17 +12,17 @@ use serde_json::Value;
 use super::short_digest;
 use crate::lab::{Client, Event, Lab, Start, StreamSubscriber, text};
 
-/// Columns of the view.
+/// Width of the display in columns.
 const WIDTH: usize = 100;
-/// Arrivals shown.
+/// Number of recent events displayed.
 const ARRIVALS_SHOWN: usize = 9;
-/// Notes shown.
+/// Number of recent notes displayed.
 const NOTES_SHOWN: usize = 6;
-/// Redraw on a terminal.
+/// Refresh interval on a terminal.
 const REDRAW_INTERVAL: Duration = Duration::from_millis(250);
-/// A line of progress elsewhere.
+/// Interval between progress lines when the output is not a terminal.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
-/// Messages that wait for the drawing thread.
+/// Capacity of the channel to the rendering thread.
 const MESSAGES_MAX: usize = 64;
 
 const BOLD: Style = Style::new().bold();
@@ -35,14 +35,14 @@ enum Message {
     Note(String),
 }
 
-/// The view; drawn by a thread of its own so that it moves while the demo waits.
+/// Handle to the display. Rendering has its own thread, so that it continues while the demo waits.
 pub(super) struct Screen {
     messages: SyncSender<Message>,
     thread: JoinHandle<()>,
 }
 
 impl Screen {
-    /// Subscribes to every node and starts drawing.
+    /// Subscribes to the event stream of every node and starts rendering.
     pub(super) fn open(lab: &Lab) -> anyhow::Result<Screen> {
         let mut nodes = Vec::with_capacity(lab.len());
         for node in lab.nodes() {
@@ -69,18 +69,18 @@ impl Screen {
         Ok(Screen { messages, thread })
     }
 
-    /// The headline from now on.
+    /// Sets the headline to the description of the current step.
     pub(super) fn step(&self, text: &str) {
-        // An error means that the drawing thread has ended; the demo itself goes on without it.
+        // Sending fails only if the rendering thread has exited. The demo continues without it.
         let _undrawn = self.messages.send(Message::Step(text.to_owned()));
     }
 
-    /// Something worth telling.
+    /// Adds a line to the list of notes.
     pub(super) fn note(&self, text: &str) {
         let _undrawn = self.messages.send(Message::Note(text.to_owned()));
     }
 
-    /// Draws once more and ends.
+    /// Renders a final frame and stops the rendering thread.
     pub(super) fn close(self) {
         drop(self.messages);
         let _panicked = self.thread.join();
@@ -145,7 +145,7 @@ impl Renderer {
         }
     }
 
-    /// Asks every node how it is and collects what has arrived.
+    /// Polls the status of every node and collects the alert events received since the last poll.
     fn poll(&mut self) {
         let mut arrived = Vec::new();
         for node in &mut self.nodes {
@@ -186,11 +186,11 @@ impl Renderer {
         frame.push_str("\x1b[J");
         self.lines_drawn = lines.len();
         let mut out = anstream::stdout().lock();
-        // A terminal that went away is no reason to fail.
+        // A closed terminal must not fail the demo.
         let _gone = out.write_all(frame.as_bytes()).and_then(|()| out.flush());
     }
 
-    /// The whole view; always the same number of lines, so that it does not jump.
+    /// Returns the lines of one frame. The line count is constant, so that the display does not jump.
     fn lines(&self) -> Vec<String> {
         let clock = format!("{:>5.1} s", self.begin.elapsed().as_secs_f64());
         let mut lines = vec![
@@ -202,7 +202,7 @@ impl Renderer {
             format!("  {FAINT}{:<6} {:<24} {:>7}  {:<30} {:<12}{FAINT:#}", "node", "links", "alerts", "lag", "digest"),
         ];
         for node in &self.nodes {
-            // Padding is computed on the plain text: colour codes have no width.
+            // Compute the padding from the plain text, because colour codes have no width.
             let plain = links(&node.status, false);
             let padding = " ".repeat(24usize.saturating_sub(plain.chars().count()));
             lines.push(format!(
@@ -229,7 +229,7 @@ impl Renderer {
     }
 }
 
-/// One line for an event: when, where, from whom, how grave, what.
+/// Formats an event as one line: time, receiving node, event type, owner, severity and title.
 fn format_arrival(node: &str, event: &Event, begin: Instant) -> String {
     let view = &event.body["data"];
     let verb = event.kind.rsplit('.').next().unwrap_or_default();
@@ -253,7 +253,7 @@ fn links(status: &Value, coloured: bool) -> String {
     if labels.is_empty() { "no links".to_owned() } else { labels.join("  ") }
 }
 
-/// Who this node is behind of, and since when.
+/// Formats the node's replication lag behind each other member, in entries and seconds.
 fn format_lag(status: &Value, own_member: &str) -> String {
     let entry = |member: String, lag: &Value| {
         let (entries, seconds) = (lag["entries"].as_f64().unwrap_or(0.0), lag["seconds"].as_f64().unwrap_or(0.0));
@@ -268,13 +268,13 @@ fn format_lag(status: &Value, own_member: &str) -> String {
     let links = status["links"].as_array().map_or(&[][..], Vec::as_slice);
     match shown.is_empty() {
         false => shown.join(", "),
-        // Who hears nobody does not know.
+        // An isolated node cannot know how far behind it is.
         true if !links.is_empty() && links.iter().all(|link| link["state"] != "up") => "unknown (isolated)".to_owned(),
         true => "none".to_owned(),
     }
 }
 
-/// At most this many characters, nothing that moves the cursor.
+/// Truncates `text` to `width` characters and removes control characters, which could move the cursor.
 fn clip(text: &str, width: usize) -> String {
     let mut clean: String = text.chars().filter(|character| !character.is_control()).take(width + 1).collect();
     if clean.chars().count() > width {

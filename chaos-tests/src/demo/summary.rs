@@ -1,30 +1,30 @@
-//! What the demo found, in a few plain lines.
+//! The summary printed at the end of a successful demo.
 
 use std::time::Duration;
 
 use super::{format_duration, short_digest};
 
-/// The measured times of one demo in which everything was as promised.
+/// Measurements of a demo run in which all checks passed.
 pub(super) struct Summary {
-    /// From the cut until UA showed no link.
+    /// Time from the cut until UA reported all links as down.
     pub(super) detected_by_ua: Duration,
-    /// From the cut until LT and PL showed UA as gone.
+    /// Time from the cut until LT and PL reported their links to UA as down.
     pub(super) detected_by_others: Duration,
-    /// Alerts that each member wrote while UA was cut off.
+    /// Number of alerts that UA, LT and PL published during the partition.
     pub(super) published_during_partition: [usize; 3],
-    /// The slowest acknowledgement in that time.
+    /// Maximum acknowledgement latency during the partition.
     pub(super) slowest_publish: Duration,
-    /// From the heal until UA's links were up.
+    /// Time from the heal until UA's links were up.
     pub(super) reconnected: Duration,
-    /// From the heal until all digests were equal.
+    /// Time from the heal until all digests were equal.
     pub(super) converged: Duration,
-    /// Bytes that all links sent from the heal until then.
+    /// Bytes sent on all links between the heal and convergence.
     pub(super) wire_bytes: u64,
-    /// Alerts times nodes that lacked them at the heal.
+    /// Number of deliveries outstanding at the heal, counted per alert and node.
     pub(super) missing: u64,
-    /// Alerts that every node holds.
+    /// Number of alerts stored on every node.
     pub(super) alerts: u64,
-    /// The digest that every node shows.
+    /// The digest that all nodes report.
     pub(super) digest: String,
 }
 

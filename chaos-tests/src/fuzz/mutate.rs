@@ -1,24 +1,24 @@
-//! Bytes made from other bytes.
+//! Byte-level mutation of fuzzer inputs.
 
 use rand::RngExt;
 use rand::rngs::StdRng;
 
-/// Bytes that an input may grow to.
+/// Maximum size of a mutated input, in bytes.
 const INPUT_BYTES_MAX: usize = 96 * 1024;
-/// Changes of one input.
+/// Maximum number of mutations applied to one input.
 const STEPS_MAX: u32 = 6;
-/// Numbers at which code tends to break.
+/// Boundary values that often expose bugs.
 const EDGES: &[u64] = &[0, 1, 127, 128, 250, 251, 252, 253, 255, 256, 4095, 4096, 65_535, 65_536, 1 << 31, u64::MAX];
-/// Heads of CBOR items: large and indefinite lengths, tags, simple values.
+/// Initial bytes of CBOR items: large and indefinite lengths, tags and simple values.
 const CBOR_HEADS: &[u8] = &[0x1b, 0x3b, 0x5b, 0x5f, 0x7b, 0x7f, 0x9b, 0x9f, 0xbb, 0xbf, 0xc0, 0xdb, 0xf6, 0xfb, 0xff];
-/// The beginnings of Automerge's own formats: a document, a change, a compressed change.
+/// Headers of Automerge chunks: a document, a change and a compressed change.
 const AUTOMERGE: &[&[u8]] = &[
     &[0x85, 0x6f, 0x4a, 0x83, 0, 0, 0, 0, 0],
     &[0x85, 0x6f, 0x4a, 0x83, 0, 0, 0, 0, 1],
     &[0x85, 0x6f, 0x4a, 0x83, 0, 0, 0, 0, 2],
 ];
 
-/// An input made from one of the corpus and parts of others.
+/// Returns a mutation of a random input from `corpus`, possibly spliced with parts of other inputs.
 pub(super) fn mutate(rng: &mut StdRng, corpus: &[Vec<u8>]) -> Vec<u8> {
     let pick = |rng: &mut StdRng| corpus.get(rng.random_range(0..corpus.len().max(1))).cloned();
     let mut bytes = pick(rng).unwrap_or_default();

@@ -1,4 +1,4 @@
-//! Running a target: over what is kept, and over what is made of it until time is up.
+//! The fuzzing loop, and replay of the saved corpus.
 
 use std::fs;
 use std::io::Write;
@@ -15,15 +15,15 @@ use sha2::{Digest, Sha256};
 use super::mutate::mutate;
 use super::targets::Target;
 
-/// Time that one input may take; more is a finding.
+/// Maximum processing time of one input. A slower input is a finding.
 const INPUT_TIME_MAX: Duration = Duration::from_secs(2);
 
-/// What a run came to.
+/// The result of a fuzzing or replay run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Outcome {
-    /// Inputs tried.
+    /// Number of inputs executed.
     pub inputs: u64,
-    /// Files of inputs that something did not hold for.
+    /// Paths of the saved inputs that caused a panic or exceeded the time limit.
     pub findings: Vec<PathBuf>,
 }
 
@@ -31,12 +31,12 @@ fn dir(kind: &str, target: Target) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz").join(kind).join(target.name())
 }
 
-/// Where inputs are kept that something did not hold for once.
+/// Returns the directory of the regression inputs of `target`.
 pub fn crashes_dir(target: Target) -> PathBuf {
     dir("crashes", target)
 }
 
-/// The kept inputs of a target: its corpus and what crashed it once.
+/// Returns the saved inputs of `target` (corpus and past failures), sorted by path.
 pub fn saved_inputs(target: Target) -> anyhow::Result<Vec<(PathBuf, Vec<u8>)>> {
     let mut inputs = Vec::new();
     for input_dir in [dir("corpus", target), crashes_dir(target)] {
@@ -51,10 +51,11 @@ pub fn saved_inputs(target: Target) -> anyhow::Result<Vec<(PathBuf, Vec<u8>)>> {
     Ok(inputs)
 }
 
-/// Tries every kept input and every seed.
+/// Runs `target` on every saved input and every seed.
 ///
 /// # Panics
-/// At the first input for which something does not hold.
+///
+/// Panics at the first input that violates a property of the target.
 pub fn replay(target: Target) -> anyhow::Result<Outcome> {
     let mut outcome = Outcome::default();
     for (path, bytes) in saved_inputs(target)? {
@@ -69,13 +70,15 @@ pub fn replay(target: Target) -> anyhow::Result<Outcome> {
     Ok(outcome)
 }
 
-/// Tries inputs made of the kept ones until time is up or enough was found.
+/// Fuzzes `target` with mutations of its saved inputs and seeds, and writes failing inputs to `findings_dir`.
+///
+/// Stops after `duration` or after 10 findings.
 pub fn fuzz(target: Target, duration: Duration, seed: u64, findings_dir: &Path) -> anyhow::Result<Outcome> {
     const FINDINGS_MAX: usize = 10;
     let mut corpus: Vec<Vec<u8>> = saved_inputs(target)?.into_iter().map(|(_, bytes)| bytes).collect();
     corpus.extend(target.seeds());
     fs::create_dir_all(findings_dir).with_context(|| findings_dir.display().to_string())?;
-    // What is under work survives a crash that cannot be caught.
+    // Write each input to disk before running it, so that it survives a crash that cannot be caught.
     let current_path = findings_dir.join(format!("{target}-at-work"));
     let current = fs::File::create(&current_path).with_context(|| current_path.display().to_string())?;
     let mut rng = StdRng::seed_from_u64(seed);

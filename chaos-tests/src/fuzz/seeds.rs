@@ -1,4 +1,4 @@
-//! Good inputs to begin with: a small federation, its entries, and what its nodes say.
+//! Valid seed inputs for the fuzzer: the charter, entries and protocol messages of a one-member federation.
 
 use sha2::{Digest, Sha256};
 use vatra_bundle::{BundleId, BundleWriter, ImportCounts, Manifest, Receipt};
@@ -16,7 +16,7 @@ use vatra_model::{
 };
 use vatra_seal::{LogKey, Readers, SealedLog, public_key};
 
-/// Files that can be imported, one or two of each format.
+/// Sample import files, covering every format.
 pub(super) const IMPORTS: &[&[u8]] = &[
     include_bytes!("../../../crates/vatra-formats/data/cases/kev-v1.json"),
     include_bytes!("../../../crates/vatra-formats/data/cases/misp-v2.json"),
@@ -26,7 +26,7 @@ pub(super) const IMPORTS: &[&[u8]] = &[
     include_bytes!("../../../crates/vatra-formats/data/cases/csaf.json"),
 ];
 
-/// Everybody's first incarnation.
+/// Incarnation used in all seeds.
 const INCARNATION: Incarnation = Incarnation(7);
 
 pub(super) fn member() -> MemberCode {
@@ -37,7 +37,7 @@ fn root() -> Secret {
     Secret::from_seed(&[1; 32])
 }
 
-/// The key that signs entries and beacons.
+/// Returns the node key that signs entries and beacons.
 pub(super) fn node() -> Secret {
     Secret::from_seed(&[2; 32])
 }
@@ -118,12 +118,12 @@ fn create() -> Create {
     }
 }
 
-/// The record that the changes are of.
+/// Returns the ID of the record that the seed changes apply to.
 pub(super) fn record() -> RecordId {
     record_id(member(), &create())
 }
 
-/// The create that every other change rests on.
+/// Returns the create change that the seed edits depend on.
 pub(super) fn first_change() -> Change {
     Change::Create(create())
 }
@@ -158,7 +158,7 @@ pub(super) fn changes() -> Vec<Change> {
     ]
 }
 
-/// An entry of these changes, at a place of the log.
+/// Signs an entry with `changes` at sequence number `seq`. Returns `None` if signing rejects the entry.
 pub(super) fn entry(seq: u64, changes: Vec<Vec<u8>>) -> Option<CheckedEntry> {
     let draft = EntryDraft {
         realm: Realm::OPS,
@@ -233,7 +233,7 @@ pub(super) fn messages() -> Vec<Message> {
     ]
 }
 
-/// A bundle of one entry.
+/// Returns a bundle that contains one entry.
 pub(super) fn bundle() -> Vec<u8> {
     let charter = charter(1).encode();
     let manifest = Manifest {
@@ -254,7 +254,7 @@ pub(super) fn bundle() -> Vec<u8> {
     writer.finish().expect("writing to memory cannot fail").0
 }
 
-/// What a node says of it that took it in.
+/// Returns a signed receipt for an imported bundle.
 pub(super) fn receipt() -> Vec<u8> {
     let receipt = Receipt {
         founding: charter(1).founding_hash(),
@@ -266,22 +266,22 @@ pub(super) fn receipt() -> Vec<u8> {
     receipt.sign(&node())
 }
 
-/// The bytes of good beacons' bodies.
+/// Returns the encoded bodies of two valid beacons.
 pub(super) fn beacon_bodies() -> Vec<Vec<u8>> {
     vec![codec::encode(&beacon()), codec::encode(&Beacon { certificate: None, complete: false, ..beacon() })]
 }
 
-/// The sealing key of the seeds' member.
+/// Secret sealing key of the seed member.
 pub(super) const SEALING_SECRET: [u8; 32] = [5; 32];
 
-/// A sealed log of that member's.
+/// Returns a sealed log whose only reader is the seed member.
 pub(super) fn sealed_log() -> SealedLog {
     let audience = vec![member()].try_into().expect("valid audience");
     let readers = Readers::with_keys(&audience, |_| Some(public_key(&SEALING_SECRET)));
     SealedLog::new(LogKey::derive(&[6; 32], 0), Realm::OPS, vatra_model::LogId([7; 16]), readers)
 }
 
-/// Head and wraps of its entry 0, and a change of it.
+/// Returns the sealing head and key wraps of the sealed log's entry 0, and one sealed change.
 pub(super) fn sealed() -> Vec<Vec<u8>> {
     let (log, sealing) = (sealed_log(), sealed_log().sealing());
     vec![[sealing.head, sealing.wraps].concat(), log.seal(&mut Packer::new(), &changes()[0].encode())]

@@ -1,4 +1,4 @@
-//! What must hold of any bytes, format by format.
+//! Fuzz targets: the properties that each decoder must satisfy for arbitrary input.
 
 use std::fmt;
 use std::str::FromStr;
@@ -25,31 +25,31 @@ use vatra_seal::{SealedLog, SealingKeys};
 
 use super::seeds;
 
-/// A decoder of bytes from outside, with what follows it.
+/// A decoder of untrusted input, together with the code that processes its output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Target {
-    /// An entry: header, signature, changes.
+    /// An entry: header, signature and changes.
     Entry,
-    /// A frame of a link.
+    /// A compressed frame received on a link.
     Frame,
-    /// A change, applied to a record.
+    /// A change, which is then applied to a record.
     Change,
-    /// A charter, a certificate.
+    /// A charter, a signed epoch or a node certificate.
     Charter,
-    /// A node's announcement.
+    /// The body of a beacon.
     Beacon,
-    /// Entries as a file, and its receipt.
+    /// A bundle file or its receipt.
     Bundle,
-    /// A record as a node keeps it, damaged on its disk.
+    /// A saved record that was corrupted on disk.
     Saved,
-    /// A file of another program, imported as alerts.
+    /// A third-party file, imported as alerts.
     Import,
-    /// Entry 0 of a sealed log, and a sealed change.
+    /// The sealing data in entry 0 of a sealed log, or a sealed change.
     Sealed,
 }
 
 impl Target {
-    /// All of them.
+    /// All targets.
     pub const ALL: [Target; 9] = [
         Target::Entry,
         Target::Frame,
@@ -62,7 +62,7 @@ impl Target {
         Target::Sealed,
     ];
 
-    /// Its name, and that of its folder in the corpus.
+    /// Returns the name of the target, which is also the name of its corpus directory.
     pub fn name(self) -> &'static str {
         match self {
             Target::Entry => "entry",
@@ -77,7 +77,7 @@ impl Target {
         }
     }
 
-    /// Good inputs.
+    /// Returns valid inputs for the target.
     pub fn seeds(self) -> Vec<Vec<u8>> {
         match self {
             Target::Entry => vec![entry_bytes(0, &seeds::changes()), entry_bytes(3, &seeds::changes()[2..4])],
@@ -99,22 +99,25 @@ impl Target {
         }
     }
 
-    /// Puts a changed inside back into what holds it, now and then, so that the checks behind are reached.
+    /// Recompresses three in four frame inputs, so that they reach the checks after decompression.
+    ///
+    /// Inputs of other targets are returned unchanged.
     pub(super) fn repack(self, rng: &mut StdRng, bytes: Vec<u8>) -> Vec<u8> {
         if self != Target::Frame || rng.random_range(0..4) == 0 {
             return bytes;
         }
-        // Mutated packed bytes seldom unpack; pack a mutated inside instead.
+        // Mutated compressed data rarely decompresses, so mutate the plain data and compress the result.
         match Packer::new().unpack(&bytes, FRAME_INFLATED_BYTES_MAX) {
             Ok(plain) => Packer::new().pack(&super::mutate::mutate(rng, &[plain])),
             Err(_) => Packer::new().pack(&bytes),
         }
     }
 
-    /// Tries an input.
+    /// Runs the target on one input.
     ///
     /// # Panics
-    /// If something does not hold.
+    ///
+    /// Panics if the input violates a property of the target.
     pub fn run(self, bytes: &[u8]) {
         match self {
             Target::Entry => entry(bytes),
@@ -130,7 +133,7 @@ impl Target {
     }
 }
 
-/// Whatever opens is what was sealed.
+/// Checks that any input that decrypts successfully yields the data that was originally sealed.
 fn sealed(bytes: &[u8]) {
     static LOG: LazyLock<SealedLog> = LazyLock::new(seeds::sealed_log);
     if let Ok(change) = LOG.open(&mut Packer::new(), bytes) {
@@ -178,11 +181,11 @@ fn entry(bytes: &[u8]) {
     let public = Public::new(&seeds::node().node_key().0).expect("valid key");
     if let Ok(checked) = entry.check(&public) {
         assert!(checked.entry().changes.len() <= ENTRY_CHANGES_MAX);
-        // Nobody but the key's holder signs: this is one of the seeds, with parts erased at most.
+        // The fuzzer cannot forge signatures, so this must be a seed, possibly with some changes erased.
         let good = Target::Entry.seeds();
         assert!(good.iter().any(|good| good[..HEADER_LEN] == *head), "a forged entry passed verification");
     }
-    // What a member with a key may sign goes on to the record.
+    // A member with a valid key can sign any change, so test the changes regardless of the signature.
     for slot in checked_changes(rest, header.change_count) {
         change(&slot);
     }
@@ -240,7 +243,7 @@ fn change(bytes: &[u8]) {
     assert_eq!(loaded.derived_hashes(), record.derived_hashes());
 }
 
-/// The alert of the seeds with these changes of it.
+/// Builds the seed alert and applies `changes` to it.
 fn record_of(changes: &[Change]) -> Record {
     let mut record = Record::new(seeds::record());
     let first = seeds::first_change();
@@ -274,7 +277,7 @@ fn charter(bytes: &[u8]) {
 fn certificate(bytes: &[u8]) {
     let Ok(certificate) = SignedCertificate::decode(bytes) else { return };
     assert_eq!(SignedCertificate::decode(&certificate.encode()).as_ref(), Ok(&certificate));
-    // A forged certificate must not be admitted; the seeds' is.
+    // Only the seed certificate has a valid signature.
     let admitted = seeds::charter(1).admit(&certificate).is_ok();
     assert!(!admitted || certificate == seeds::certificate(), "a forged certificate was admitted");
 }
@@ -338,7 +341,7 @@ fn import(bytes: &[u8]) {
         for item in imported {
             let Ok(ImportedItem::Alert(mut draft)) = item.result else { continue };
             assert_eq!(draft.check(), Ok(()));
-            // Indicators that one change cannot hold get parts of their own.
+            // Indicators that exceed the size of one change are stored in separate parts, so exclude them here.
             draft.indicators.clear();
             draft.into_create(seeds::member(), [0; 16]).expect("an imported draft must fit in one change");
         }

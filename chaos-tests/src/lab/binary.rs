@@ -1,14 +1,14 @@
-//! Where the `vatra` binary is.
+//! Lookup of the `vatra` binary.
 
 use std::env;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
 
-/// Names the binary to run, instead of the one beside this program.
+/// Environment variable that overrides the path of the `vatra` binary.
 pub const BINARY_VARIABLE: &str = "VATRA_BIN";
 
-/// The binary named by `VATRA_BIN`, else the one that cargo put beside this program.
+/// Returns the binary named by `VATRA_BIN`, or else the one in the Cargo profile directory of this executable.
 pub fn find() -> anyhow::Result<PathBuf> {
     if let Some(named) = env::var_os(BINARY_VARIABLE) {
         let path = PathBuf::from(named);
@@ -30,13 +30,13 @@ pub fn find() -> anyhow::Result<PathBuf> {
     )
 }
 
-/// Test programs lie in `deps` below their profile's folder, the other ones in it.
+/// Returns the Cargo profile directory of an executable. Test executables are in its `deps` subdirectory.
 fn profile_dir(program: &Path) -> Option<&Path> {
     let dir = program.parent()?;
     if dir.ends_with("deps") { dir.parent() } else { Some(dir) }
 }
 
-/// Whether the binary was built for speed, as far as its place tells.
+/// Returns whether the path of `binary` indicates an optimised build.
 pub fn is_release(binary: &Path) -> bool {
     binary.parent().is_some_and(|dir| dir.ends_with("release") || dir.ends_with("dist"))
 }

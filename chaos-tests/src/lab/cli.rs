@@ -1,4 +1,4 @@
-//! The command line as an operator uses it, aimed at one node.
+//! Runner for `vatra` commands against one node.
 
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -9,19 +9,19 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, anyhow, bail};
 use serde_json::Value;
 
-/// A command that is not a node ends by then.
+/// Timeout of a command, in seconds.
 const COMMAND_SECONDS_MAX: u64 = 60;
 
-/// Runs `vatra` for one node's folder.
+/// Runner for `vatra` commands that use the directory of one node.
 pub struct Cli<'a> {
     binary: &'a Path,
     dir: PathBuf,
 }
 
-/// What a command printed and how it ended.
+/// The exit code and output of a command.
 #[derive(Clone, Debug)]
 pub struct CommandOutput {
-    /// The exit code; none when a signal ended it.
+    /// Exit code, or `None` if a signal terminated the process.
     pub code: Option<i32>,
     /// Standard output.
     pub stdout: String,
@@ -34,7 +34,7 @@ impl<'a> Cli<'a> {
         Cli { binary, dir: dir.to_owned() }
     }
 
-    /// Runs a command for this node, `--dir` added.
+    /// Runs `vatra` with `arguments` followed by `--dir` and the node's directory.
     pub fn run<I: AsRef<std::ffi::OsStr>>(
         &self,
         arguments: impl IntoIterator<Item = I>,
@@ -43,12 +43,14 @@ impl<'a> Cli<'a> {
     }
 }
 
-/// Runs a command to its end. An operator's own settings do not reach it; one that does not end is
-/// killed and is an error.
+/// Runs `command` to completion, without the user's `VATRA_API` and `VATRA_TOKEN` settings.
+///
+/// Kills the command and fails if it exceeds the timeout.
 pub(crate) fn run(command: &mut Command) -> anyhow::Result<CommandOutput> {
     command.env_remove("VATRA_API").env_remove("VATRA_TOKEN");
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().with_context(|| format!("failed to run {command:?}"))?;
+    // Drain both pipes concurrently, so that the child cannot block on a full pipe.
     let out = read_all(child.stdout.take().context("standard output is piped")?);
     let err = read_all(child.stderr.take().context("standard error is piped")?);
     let deadline = Instant::now() + Duration::from_secs(COMMAND_SECONDS_MAX);
@@ -73,14 +75,14 @@ pub(crate) fn run(command: &mut Command) -> anyhow::Result<CommandOutput> {
 fn read_all(mut source: impl Read + Send + 'static) -> JoinHandle<Vec<u8>> {
     std::thread::spawn(move || {
         let mut bytes = Vec::new();
-        // What came before an error is what the command printed.
+        // Keep the output that was read before an error.
         let _cut_off = source.read_to_end(&mut bytes);
         bytes
     })
 }
 
 impl CommandOutput {
-    /// This outcome if it ended with the code, an error with all it printed otherwise.
+    /// Returns `self` if the command exited with `code`, and otherwise an error that includes its output.
     pub fn expect_code(self, code: i32) -> anyhow::Result<CommandOutput> {
         anyhow::ensure!(
             self.code == Some(code),
@@ -92,7 +94,7 @@ impl CommandOutput {
         Ok(self)
     }
 
-    /// Standard output as JSON.
+    /// Parses standard output as JSON.
     pub fn json(&self) -> anyhow::Result<Value> {
         serde_json::from_str(&self.stdout).with_context(|| format!("invalid JSON: {}", self.stdout))
     }

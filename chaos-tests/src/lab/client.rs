@@ -1,4 +1,4 @@
-//! A node's API as a caller sees it.
+//! A blocking client for a node's HTTP API.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -10,12 +10,12 @@ use ureq::http::{Method, Request};
 
 use super::stream::{Format, Start, StreamSubscriber};
 
-/// A caller gives up after this long.
+/// Default request timeout, in seconds.
 const REQUEST_SECONDS_MAX: u64 = 60;
-/// Largest answer that is read.
+/// Maximum size of a response body, in bytes.
 const RESPONSE_BYTES_MAX: u64 = 256 * 1024 * 1024;
 
-/// Talks to one node with its token.
+/// An API client for one node, with a bearer token.
 #[derive(Clone, Debug)]
 pub struct Client {
     agent: Agent,
@@ -23,53 +23,53 @@ pub struct Client {
     token: String,
 }
 
-/// An answer of whatever status.
+/// An HTTP response with any status.
 #[derive(Clone, Debug)]
 pub struct HttpResponse {
-    /// The HTTP status.
+    /// HTTP status code.
     pub status: u16,
-    /// The media type.
+    /// Value of the `Content-Type` header.
     pub content_type: String,
-    /// The version of what was read; empty when the answer names none.
+    /// Value of the `ETag` header; empty if absent.
     pub etag: String,
-    /// When the last object of a page of TAXII was added; empty for other answers.
+    /// Value of the `X-TAXII-Date-Added-Last` header; empty if absent.
     pub added_last: String,
-    /// The body as it came.
+    /// Response body.
     pub text: String,
 }
 
 impl HttpResponse {
-    /// The body as JSON; null when it is none.
+    /// Parses the body as JSON. Returns `Value::Null` if it is not valid JSON.
     pub fn json(&self) -> Value {
         serde_json::from_str(&self.text).unwrap_or(Value::Null)
     }
 
-    /// The body as JSON if the status is this one, an error with the body otherwise.
+    /// Parses the body as JSON if the response has `status`, and otherwise returns an error that includes the body.
     pub fn expect_status(&self, status: u16) -> anyhow::Result<Value> {
         ensure!(self.status == status, "HTTP {}, expected {status}: {}", self.status, self.text);
         serde_json::from_str(&self.text).with_context(|| format!("invalid JSON: {:?}", self.text))
     }
 }
 
-/// What a node says about an alert that it has taken.
+/// A node's acknowledgement of a published alert.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Published {
-    /// The alert's id.
+    /// ID of the alert.
     pub id: String,
-    /// Its place in this node's store.
+    /// Position in the node's store.
     pub position: u64,
-    /// The log that it stands in.
+    /// ID of the log that contains the entry.
     pub log: String,
-    /// Its place in that log.
+    /// Sequence number of the entry in that log.
     pub seq: u64,
 }
 
 /// A link that is up.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LinkUp {
-    /// The other node's key.
+    /// Key of the peer node.
     pub node: String,
-    /// The other node's member.
+    /// Member code of the peer.
     pub member: String,
 }
 
@@ -78,7 +78,7 @@ impl Client {
         Client::with_timeout(address, token, REQUEST_SECONDS_MAX)
     }
 
-    /// One that gives a request up after so many seconds.
+    /// Creates a client whose requests time out after `seconds_max` seconds.
     pub(crate) fn with_timeout(address: SocketAddr, token: &str, seconds_max: u64) -> Client {
         let config = Agent::config_builder()
             .http_status_as_error(false)
@@ -88,27 +88,27 @@ impl Client {
         Client { agent: Agent::new_with_config(config), address, token: token.to_owned() }
     }
 
-    /// Where the node serves its API.
+    /// Returns the base URL of the node's API.
     pub fn url(&self) -> String {
         format!("http://{}", self.address)
     }
 
-    /// The token in use.
+    /// Returns the bearer token.
     pub fn token(&self) -> &str {
         &self.token
     }
 
-    /// The same node under another token.
+    /// Returns a client for the same node that uses `token`.
     pub fn with_token(&self, token: &str) -> Client {
         Client { token: token.to_owned(), ..self.clone() }
     }
 
-    /// One request with a body of any kind.
+    /// Sends a request with a body of the given content type.
     pub fn send(&self, method: Method, path: &str, content_type: &str, body: Vec<u8>) -> anyhow::Result<HttpResponse> {
         self.send_with(method, path, &[("content-type", content_type)], body)
     }
 
-    /// One request with headers of the caller's choice; an empty body is none.
+    /// Sends a request with custom headers. An empty `body` is omitted.
     pub fn send_with(
         &self,
         method: Method,
@@ -139,43 +139,43 @@ impl Client {
         })
     }
 
-    /// Reads a resource.
+    /// Sends a `GET` request.
     pub fn get(&self, path: &str) -> anyhow::Result<HttpResponse> {
         self.send_with(Method::GET, path, &[], Vec::new())
     }
 
-    /// Sends JSON.
+    /// Sends a request with a JSON body.
     pub fn json(&self, method: Method, path: &str, body: &Value) -> anyhow::Result<HttpResponse> {
         self.send(method, path, "application/json", serde_json::to_vec(body)?)
     }
 
-    /// Posts JSON.
+    /// Sends a `POST` request with a JSON body.
     pub fn post(&self, path: &str, body: &Value) -> anyhow::Result<HttpResponse> {
         self.json(Method::POST, path, body)
     }
 
-    /// The node's status.
+    /// Returns the node's status document.
     pub fn status(&self) -> anyhow::Result<Value> {
         self.get("/api/v1/status")?.expect_status(200)
     }
 
-    /// The digest over all views.
+    /// Returns the digest of all record views on the node.
     pub fn digest(&self) -> anyhow::Result<String> {
         let status = self.status()?;
         Ok(status["digest"].as_str().context("the status has no digest")?.to_owned())
     }
 
-    /// How many alerts the node holds.
+    /// Returns the number of alerts on the node.
     pub fn alert_count(&self) -> anyhow::Result<u64> {
         self.status()?["alerts"].as_u64().context("the status has no alert count")
     }
 
-    /// The links that are up.
+    /// Returns the links that are up.
     pub fn links_up(&self) -> anyhow::Result<Vec<LinkUp>> {
         Ok(links_up_in(&self.status()?))
     }
 
-    /// Publishes an alert; an error unless the node takes it.
+    /// Publishes an alert. Fails unless the node responds with status 201.
     pub fn publish(&self, draft: &Value) -> anyhow::Result<Published> {
         let response = self.post("/api/v1/alerts", draft)?.expect_status(201)?;
         let number = |name: &str| response[name].as_u64().with_context(|| format!("no {name} in {response}"));
@@ -184,10 +184,10 @@ impl Client {
         Ok(Published { id: text("id")?, position: number("position")?, log: text("log")?, seq: number("seq")? })
     }
 
-    /// Sends alerts, one JSON text a line, to the bulk route; gives the answer's lines.
+    /// Sends NDJSON alerts to the bulk endpoint and returns the parsed lines of the response.
     pub fn bulk(&self, lines: Vec<u8>) -> anyhow::Result<Vec<Value>> {
         let response = self.send(Method::POST, "/api/v1/alerts/bulk", "application/x-ndjson", lines)?;
-        ensure!(response.status == 200, "bulk: HTTP {}: {}", response.status, response.text);
+        ensure!(response.status == 200, "bulk publish failed: HTTP {}: {}", response.status, response.text);
         response
             .text
             .lines()
@@ -195,12 +195,12 @@ impl Client {
             .collect()
     }
 
-    /// An alert's view.
+    /// Returns the view of an alert.
     pub fn alert(&self, id: &str) -> anyhow::Result<Value> {
         self.get(&format!("/api/v1/alerts/{id}"))?.expect_status(200)
     }
 
-    /// Whether the node shows an alert.
+    /// Returns whether the node serves the alert.
     pub fn has_alert(&self, id: &str) -> anyhow::Result<bool> {
         let response = self.get(&format!("/api/v1/alerts/{id}"))?;
         match response.status {
@@ -210,45 +210,55 @@ impl Client {
         }
     }
 
-    /// Changes fields of an alert.
+    /// Updates fields of an alert.
     pub fn update(&self, id: &str, patch: &Value) -> anyhow::Result<Value> {
         let response = self.json(Method::PATCH, &format!("/api/v1/alerts/{id}"), patch)?;
         response.expect_status(200)
     }
 
-    /// Gives this member's answer to an alert.
+    /// Sets this member's response to an alert.
     pub fn respond(&self, id: &str, response: &Value) -> anyhow::Result<Value> {
         let reply = self.json(Method::PUT, &format!("/api/v1/alerts/{id}/response"), response)?;
         reply.expect_status(200)
     }
 
-    /// Cuts this node off from members (`"all"` or a list of codes) for some seconds.
+    /// Cuts the node's links to `members` (`"all"` or an array of member codes) for `seconds` seconds.
     pub fn cut(&self, members: Value, seconds: u64, reason: &str) -> anyhow::Result<()> {
         let body = json!({"members": members, "seconds": seconds, "reason": reason});
         let response = self.post("/api/v1/links/cut", &body)?;
-        ensure!((200..300).contains(&response.status), "cut: HTTP {}: {}", response.status, response.text);
+        ensure!(
+            (200..300).contains(&response.status),
+            "failed to cut links: HTTP {}: {}",
+            response.status,
+            response.text
+        );
         Ok(())
     }
 
-    /// Ends every cut made at this node.
+    /// Ends all link cuts that were started on this node.
     pub fn heal(&self) -> anyhow::Result<()> {
         let response = self.send_with(Method::POST, "/api/v1/links/heal", &[], Vec::new())?;
-        ensure!((200..300).contains(&response.status), "heal: HTTP {}: {}", response.status, response.text);
+        ensure!(
+            (200..300).contains(&response.status),
+            "failed to heal links: HTTP {}: {}",
+            response.status,
+            response.text
+        );
         Ok(())
     }
 
-    /// Follows the node's stream of events.
+    /// Subscribes to the node's event stream as server-sent events.
     pub fn follow(&self, start: Start) -> anyhow::Result<StreamSubscriber> {
         StreamSubscriber::open(self.address, &self.token, Format::Sse, &start)
     }
 
-    /// Follows it as lines of JSON.
+    /// Subscribes to the node's event stream as NDJSON.
     pub fn follow_lines(&self, start: Start) -> anyhow::Result<StreamSubscriber> {
         StreamSubscriber::open(self.address, &self.token, Format::Ndjson, &start)
     }
 }
 
-/// The links that a status shows as up.
+/// Returns the links that a status document reports as up.
 pub fn links_up_in(status: &Value) -> Vec<LinkUp> {
     let field = |link: &Value, name: &str| link[name].as_str().unwrap_or_default().to_owned();
     let links = status["links"].as_array().map_or(&[][..], Vec::as_slice);

@@ -1,4 +1,4 @@
-//! One node of a lab: its folder, its process and the signals it gets.
+//! A lab node: its directory and the control of its process.
 
 use std::fs::{self, OpenOptions};
 use std::io::{Read, Seek, SeekFrom};
@@ -14,12 +14,12 @@ use rustix::process::{Pid, Signal, kill_process};
 use super::client::Client;
 use super::usage::{self, Usage};
 
-/// Bytes of a log that a failure's message shows.
+/// Number of bytes from the end of a log that failure messages include.
 const LOG_TAIL_BYTES: u64 = 4_000;
-/// How long a stopped node may drain: the promise of `vatra node run`.
+/// Maximum time for a graceful shutdown, in seconds, as guaranteed by `vatra node run`.
 pub const STOP_SECONDS_MAX: u64 = 5;
 
-/// One node: its folder for good, its process from time to time.
+/// A node of a lab. Its directory persists while its process is started and stopped.
 pub struct Node {
     name: String,
     member: String,
@@ -59,42 +59,42 @@ impl Node {
         })
     }
 
-    /// Sets a variable of the environment of the processes to come.
+    /// Sets an environment variable for all later starts of the process.
     pub fn set_environment(&mut self, name: &str, value: &str) {
         self.environment.push((name.to_owned(), value.to_owned()));
     }
 
-    /// The name that the lab gave it, as `ua-1`.
+    /// Returns the node's name, for example `ua-1`.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// The code of its member, as `UA`.
+    /// Returns the member code, for example `UA`.
     pub fn member(&self) -> &str {
         &self.member
     }
 
-    /// Its folder: configuration, keys, token and store.
+    /// Returns the directory that contains the node's configuration, keys, token and store.
     pub fn dir(&self) -> &Path {
         &self.dir
     }
 
-    /// Where it listens for other nodes (UDP).
+    /// Returns the mesh address (UDP).
     pub fn mesh(&self) -> SocketAddr {
         self.mesh
     }
 
-    /// Where it serves its API (TCP).
+    /// Returns the API address (TCP).
     pub fn api(&self) -> SocketAddr {
         self.api
     }
 
-    /// Its API.
+    /// Returns the API client.
     pub fn client(&self) -> &Client {
         &self.client
     }
 
-    /// Changes where its configuration says that a peer listens; it takes effect at its next start.
+    /// Replaces a peer address in the node's configuration. Takes effect at the next start.
     pub fn replace_peer_address(&self, before: SocketAddr, now: SocketAddr) -> anyhow::Result<()> {
         let path = self.dir.join("node.toml");
         let text = fs::read_to_string(&path).with_context(|| path.display().to_string())?;
@@ -103,27 +103,27 @@ impl Node {
         fs::write(&path, text.replace(&old, &new)).with_context(|| path.display().to_string())
     }
 
-    /// The process number while it runs.
+    /// Returns the process ID, if the node is running.
     pub fn pid(&self) -> Option<u32> {
         self.process.as_ref().map(Child::id)
     }
 
-    /// Whether its process was started and not waited for yet.
+    /// Returns whether the process has been started and not yet reaped.
     pub fn is_running(&self) -> bool {
         self.process.is_some()
     }
 
-    /// Processor time and memory since its start.
+    /// Returns the CPU time and memory usage of the running process.
     pub fn usage(&self) -> anyhow::Result<Usage> {
         usage::of_process(self.pid().with_context(|| format!("{} is not running", self.name))?)
     }
 
-    /// Bytes that its store takes on the disk.
+    /// Returns the disk usage of the node's store, in bytes.
     pub fn disk_bytes(&self) -> anyhow::Result<u64> {
         usage::disk_bytes(&self.dir.join("store"))
     }
 
-    /// The end of its log.
+    /// Returns the end of the node's log.
     pub fn log_tail(&self) -> String {
         let tail = || -> std::io::Result<String> {
             let mut file = fs::File::open(&self.log)?;
@@ -136,7 +136,7 @@ impl Node {
         tail().unwrap_or_else(|error| format!("{}: {error}", self.log.display()))
     }
 
-    /// The whole log so far.
+    /// Returns the node's entire log.
     pub fn log(&self) -> anyhow::Result<String> {
         Ok(String::from_utf8_lossy(&fs::read(&self.log).with_context(|| self.log.display().to_string())?).into_owned())
     }
@@ -145,7 +145,7 @@ impl Node {
         self.start_with(Command::new(binary))
     }
 
-    /// Starts it by a command that ends with the binary.
+    /// Starts the node with `command`, which must end with the `vatra` binary. The `node run` arguments are appended.
     pub(crate) fn start_with(&mut self, mut command: Command) -> anyhow::Result<()> {
         if self.is_running() {
             bail!("{} is already running", self.name);
@@ -154,7 +154,7 @@ impl Node {
         let log = log.with_context(|| self.log.display().to_string())?;
         command.args(["node", "run", "--dir"]).arg(&self.dir);
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
-        // A manager of services of the machine must not be told about a lab.
+        // Lab nodes must not send notifications to the host's service manager.
         command.env_remove("NOTIFY_SOCKET").env_remove("WATCHDOG_USEC");
         command.envs(self.environment.iter().map(|(name, value)| (name, value)));
         if self.detached {
@@ -164,7 +164,7 @@ impl Node {
         Ok(())
     }
 
-    /// How its process ended, if it did by itself.
+    /// Returns the exit status if the process has exited on its own.
     pub fn exit_status(&mut self) -> anyhow::Result<Option<ExitStatus>> {
         match &mut self.process {
             Some(process) => Ok(process.try_wait()?),
@@ -172,7 +172,7 @@ impl Node {
         }
     }
 
-    /// Forgets a process that has ended by itself; whether it had.
+    /// Releases the process handle if the process has exited on its own, and returns whether it has.
     pub fn reap(&mut self) -> anyhow::Result<bool> {
         let has_ended = self.exit_status()?.is_some();
         if has_ended {
@@ -181,8 +181,11 @@ impl Node {
         Ok(has_ended)
     }
 
-    /// Asks the node to stop and waits; says how it ended and how long it took. A node that does not
-    /// stop in time is killed and is an error.
+    /// Sends `SIGTERM`, waits for the process to exit, and returns its exit status and the elapsed time.
+    ///
+    /// # Errors
+    ///
+    /// Kills the process and fails if it does not exit within [`STOP_SECONDS_MAX`].
     pub fn stop(&mut self) -> anyhow::Result<(ExitStatus, Duration)> {
         let begin = Instant::now();
         self.signal(Signal::TERM)?;
@@ -198,7 +201,7 @@ impl Node {
         bail!("{} did not stop within {STOP_SECONDS_MAX} s of SIGTERM\n{}", self.name, self.log_tail())
     }
 
-    /// Ends the process at once, as a power cut would end it for everybody but the disk.
+    /// Kills the process with `SIGKILL`. This resembles a power failure, except that unsynced writes are not lost.
     pub fn kill(&mut self) -> anyhow::Result<()> {
         if let Some(mut process) = self.process.take() {
             process.kill()?;
@@ -207,17 +210,17 @@ impl Node {
         Ok(())
     }
 
-    /// Stops the process where it stands: it keeps its sockets and says nothing.
+    /// Suspends the process with `SIGSTOP`. Its sockets stay open, but it does not respond.
     pub fn pause(&self) -> anyhow::Result<()> {
         self.signal(Signal::STOP)
     }
 
-    /// Lets a paused process go on.
+    /// Resumes a suspended process.
     pub fn resume(&self) -> anyhow::Result<()> {
         self.signal(Signal::CONT)
     }
 
-    /// Tells the process by SIGHUP to read its configuration again.
+    /// Sends `SIGHUP`, which makes the node reload its configuration.
     pub fn reload(&self) -> anyhow::Result<()> {
         self.signal(Signal::HUP)
     }
@@ -227,7 +230,7 @@ impl Node {
         kill_process(Pid::from_child(process), signal).with_context(|| format!("failed to signal {}", self.name))
     }
 
-    /// Gives the process up: it lives on without us.
+    /// Detaches the process, so that it keeps running after this value is dropped.
     pub(super) fn release(&mut self) {
         self.process = None;
     }
@@ -236,7 +239,7 @@ impl Node {
 impl Drop for Node {
     fn drop(&mut self) {
         if let Some(process) = &mut self.process {
-            // Errors mean that it is gone already, which is what we want.
+            // An error means that the process has already exited.
             let _gone = process.kill();
             let _gone = process.wait();
         }

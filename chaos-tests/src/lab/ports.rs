@@ -1,19 +1,19 @@
-//! Free ports for a lab, kept apart from every other lab on this machine.
+//! Port allocation that prevents collisions between concurrent labs on one host.
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 
 use anyhow::bail;
 
-/// Ports of one block: two for each node, the last one to hold the block.
+/// Number of ports in a block. Each node uses two, and the last port serves as a lock on the block.
 const BLOCK_PORTS: u16 = 64;
-/// Blocks lie below the range from which Linux takes ports for outgoing connections.
+/// First port of the first block. All blocks are below the ephemeral port range of Linux.
 const FIRST_PORT: u16 = 10_048;
 /// Number of blocks.
 const BLOCKS: u16 = 340;
-/// Nodes that fit into a block.
+/// Maximum number of nodes per block.
 pub const NODES_MAX: usize = (BLOCK_PORTS as usize - 1) / 2;
 
-/// A block of ports that no other lab takes while this value lives.
+/// A block of ports that is reserved against other labs until this value is dropped.
 #[derive(Debug)]
 pub struct PortBlock {
     base: u16,
@@ -21,7 +21,7 @@ pub struct PortBlock {
 }
 
 impl PortBlock {
-    /// Finds a block whose first ports are free for this many nodes.
+    /// Reserves a block that has enough free ports for `nodes` nodes.
     pub fn claim(nodes: usize) -> anyhow::Result<PortBlock> {
         if nodes == 0 || nodes > NODES_MAX {
             bail!("a lab must have 1 to {NODES_MAX} nodes, got {nodes}");
@@ -29,7 +29,7 @@ impl PortBlock {
         let start = rand::random_range(0..BLOCKS);
         for step in 0..BLOCKS {
             let base = FIRST_PORT + (start + step) % BLOCKS * BLOCK_PORTS;
-            // Whoever holds the last port holds the block; the others are then only probed.
+            // Binding the last port locks the block. The other ports only need to be probed.
             let Ok(guard) = TcpListener::bind((Ipv4Addr::LOCALHOST, base + BLOCK_PORTS - 1)) else { continue };
             if all_free(base, nodes) {
                 return Ok(PortBlock { base, _guard: guard });
@@ -38,17 +38,17 @@ impl PortBlock {
         bail!("no block of {} free ports found, starting at port {FIRST_PORT}", nodes * 2)
     }
 
-    /// The first port, as `vatra lab new --base-port` takes it.
+    /// Returns the first port, for `vatra lab new --base-port`.
     pub fn base(&self) -> u16 {
         self.base
     }
 
-    /// Where a node listens for other nodes (UDP).
+    /// Returns the mesh address (UDP) of node `index`.
     pub fn mesh(&self, index: usize) -> SocketAddr {
         self.address(2 * index)
     }
 
-    /// Where a node serves its API (TCP).
+    /// Returns the API address (TCP) of node `index`.
     pub fn api(&self, index: usize) -> SocketAddr {
         self.address(2 * index + 1)
     }

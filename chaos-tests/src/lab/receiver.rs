@@ -1,4 +1,4 @@
-//! A receiver of webhooks.
+//! A minimal HTTP server that receives webhooks.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
@@ -9,7 +9,7 @@ use ureq::http::Method;
 
 use super::Client;
 
-/// It listens until the process ends.
+/// A webhook receiver. It keeps listening until the process exits.
 #[derive(Clone)]
 pub struct Receiver {
     address: SocketAddr,
@@ -22,12 +22,12 @@ struct State {
 }
 
 impl Receiver {
-    /// One that takes everything.
+    /// Starts a receiver on localhost that accepts every request.
     pub fn start() -> anyhow::Result<Receiver> {
         Receiver::bind(Ipv4Addr::LOCALHOST)
     }
 
-    /// The same at an address of this machine.
+    /// Starts a receiver on the local `address` that accepts every request.
     pub fn bind(address: Ipv4Addr) -> anyhow::Result<Receiver> {
         let listener = TcpListener::bind((address, 0))?;
         let receiver = Receiver {
@@ -62,13 +62,13 @@ impl Receiver {
         }
     }
 
-    /// The settings of a sink that delivers here.
+    /// Returns the configuration of a webhook sink that delivers to this receiver.
     pub fn sink(&self) -> Value {
         let (url, secret) = (format!("http://{}/", self.address), format!("whsec_{}", "A".repeat(32)));
         json!({"kind": "webhook", "url": url, "tlp": "green", "secrets": [secret], "allow_private": true})
     }
 
-    /// Adds such a sink to a node's site.
+    /// Creates a subscription on the node's site that delivers to this receiver.
     pub fn subscribe(&self, client: &Client, name: &str, filter: &[&str]) -> anyhow::Result<Value> {
         client
             .json(
@@ -79,28 +79,28 @@ impl Receiver {
             .expect_status(200)
     }
 
-    /// Answers each body with this status from now on; with 0 it hangs up.
+    /// Sets the function that maps a request body to the response status. Status 0 closes the connection instead.
     pub fn respond_with(&self, status_of: fn(&str) -> u16) {
         self.state().status_of = status_of;
     }
 
-    /// How many events it has taken.
+    /// Returns the number of accepted events.
     pub fn count(&self) -> usize {
         self.state().accepted.len()
     }
 
-    /// These events.
+    /// Returns the accepted events.
     pub fn events(&self) -> Vec<Value> {
         self.state().accepted.iter().map(|body| serde_json::from_str(body).unwrap_or_default()).collect()
     }
 
-    /// Those since the last call; they are not kept.
+    /// Removes and returns the accepted events.
     #[must_use]
     pub fn take_events(&self) -> Vec<Value> {
         self.state().accepted.drain(..).map(|body| serde_json::from_str(&body).unwrap_or_default()).collect()
     }
 
-    /// Whether it has taken an event of each of these records.
+    /// Returns whether an event was accepted for each of the records in `ids`.
     pub fn has(&self, ids: &[String]) -> bool {
         let state = self.state();
         ids.iter().all(|id| state.accepted.iter().any(|body| body.contains(id)))

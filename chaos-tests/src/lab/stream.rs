@@ -1,7 +1,7 @@
-//! A subscriber: follows a node's stream of events on a thread of its own and notes when each came.
+//! An event stream subscriber that runs on its own thread and records the arrival time of each event.
 //!
-//! Speaks HTTP/1.1 over a plain socket, so that it can be ended from outside and its times are those
-//! of the socket.
+//! It speaks HTTP/1.1 over a plain socket, so that another thread can shut it down and no client library distorts the
+//! timing.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
@@ -14,52 +14,52 @@ use serde_json::Value;
 
 use super::lock;
 
-/// Events that a follower keeps.
+/// Maximum number of events that a subscriber buffers.
 const EVENTS_MAX: usize = 1_000_000;
-/// Longest line of a stream.
+/// Maximum length of a line in the stream, in bytes.
 const LINE_BYTES_MAX: u64 = 4 * 1024 * 1024;
-/// A node that does not accept us by then is not there.
+/// Timeout for connecting to the node.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Where a stream begins.
+/// The position at which a stream starts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Start {
-    /// With the first event that the store holds.
+    /// At the oldest stored event.
     First,
-    /// With what comes from now on.
+    /// At the next new event.
     Now,
-    /// After a cursor.
+    /// After the given cursor.
     After(String),
-    /// As these parameters say.
+    /// As specified by the given query string.
     Query(&'static str),
 }
 
-/// How events are written.
+/// The encoding of an event stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Format {
-    /// Server-sent events, with the cursor as their id.
+    /// Server-sent events, with the cursor as the event ID.
     Sse,
-    /// One JSON event a line.
+    /// One JSON event per line.
     Ndjson,
 }
 
-/// An event as it came.
+/// An event received from a stream.
 #[derive(Clone, Debug)]
 pub struct Event {
-    /// When its last line was read.
+    /// Time at which the last line of the event was read.
     pub at: Instant,
-    /// The cursor that stands after it; empty when the event carried none.
+    /// Cursor for resuming after this event; empty if the event had none.
     pub cursor: String,
-    /// The CloudEvents type.
+    /// CloudEvents type.
     pub kind: String,
-    /// The record it is about.
+    /// ID of the record that the event concerns.
     pub subject: String,
-    /// The whole event.
+    /// The complete event.
     pub body: Value,
 }
 
 impl Event {
-    /// Whether it tells of a new alert.
+    /// Returns whether this is a `vatra.alert.created` event.
     pub fn is_new_alert(&self) -> bool {
         self.kind == "vatra.alert.created"
     }
@@ -74,7 +74,7 @@ struct StreamState {
 
 type Incoming = Arc<(Mutex<StreamState>, Condvar)>;
 
-/// A subscriber; ends with its value.
+/// A subscriber to a node's event stream. Dropping it closes the connection.
 pub struct StreamSubscriber {
     socket: TcpStream,
     state: Incoming,
@@ -82,7 +82,7 @@ pub struct StreamSubscriber {
 }
 
 impl StreamSubscriber {
-    /// Subscribes and waits for the answer's head.
+    /// Subscribes to the stream and waits for the response headers.
     pub fn open(address: SocketAddr, token: &str, format: Format, start: &Start) -> anyhow::Result<StreamSubscriber> {
         let (path, media) = match format {
             Format::Sse => ("/api/v1/stream", "text/event-stream"),
@@ -124,45 +124,46 @@ impl StreamSubscriber {
         Ok(StreamSubscriber { socket, state, thread: Some(thread) })
     }
 
-    /// Reads nothing from the socket for so long after each event.
+    /// Pauses reading for `pause` after each event, to simulate a slow consumer.
     pub fn pause_after_each(&self, pause: Duration) {
         lock(&self.state.0).pause = pause;
         self.state.1.notify_all();
     }
 
-    /// All events so far.
+    /// Returns all buffered events.
     pub fn events(&self) -> Vec<Event> {
         lock(&self.state.0).events.clone()
     }
 
-    /// The events that came after the first `count` ones.
+    /// Returns the buffered events after the first `count`.
     pub fn events_after(&self, count: usize) -> Vec<Event> {
         lock(&self.state.0).events.get(count..).unwrap_or_default().to_vec()
     }
 
-    /// The events that came since the last call; they are not kept.
+    /// Removes and returns the buffered events.
     #[must_use]
     pub fn take_events(&self) -> Vec<Event> {
         std::mem::take(&mut lock(&self.state.0).events)
     }
 
-    /// How many events came so far.
+    /// Returns the number of buffered events.
     pub fn count(&self) -> usize {
         lock(&self.state.0).events.len()
     }
 
-    /// Why the stream ended, if it did.
+    /// Returns the reason that the stream ended, or `None` if it is still open.
     pub fn ended(&self) -> Option<String> {
         lock(&self.state.0).ended.clone()
     }
 
-    /// The newest cursor; none before the first event that carries one.
+    /// Returns the most recent cursor, or `None` if no buffered event has one.
     pub fn cursor(&self) -> Option<String> {
         let state = lock(&self.state.0);
         state.events.iter().rev().find(|event| !event.cursor.is_empty()).map(|event| event.cursor.clone())
     }
 
-    /// Waits until the events satisfy a condition, without polling.
+    /// Blocks until the buffered events satisfy `condition`. Fails if the stream ends or `seconds_max` seconds pass
+    /// first.
     pub fn wait(
         &self,
         seconds_max: u64,
@@ -196,7 +197,7 @@ impl StreamSubscriber {
 impl Drop for StreamSubscriber {
     fn drop(&mut self) {
         self.pause_after_each(Duration::ZERO);
-        // The thread reads until the socket ends; an error means that it has ended already.
+        // Shutting the socket down unblocks the reader thread. An error means that it is already closed.
         let _ended = self.socket.shutdown(Shutdown::Both);
         if let Some(thread) = self.thread.take() {
             let _panicked = thread.join();
@@ -204,7 +205,7 @@ impl Drop for StreamSubscriber {
     }
 }
 
-/// Reads status line and headers; says whether the body comes in chunks.
+/// Reads the status line and headers, and returns whether the body uses chunked encoding.
 fn read_head(reader: &mut impl BufRead) -> anyhow::Result<bool> {
     let status = next_line(reader)?.context("the node closed the connection before responding")?;
     let code = status.split_ascii_whitespace().nth(1).unwrap_or_default().to_owned();
@@ -218,12 +219,12 @@ fn read_head(reader: &mut impl BufRead) -> anyhow::Result<bool> {
     if code != "200" {
         let mut body = vec![0; 2_000];
         let length = reader.read(&mut body)?;
-        bail!("{status}: {}", String::from_utf8_lossy(&body[..length]));
+        bail!("event stream request failed: {status}: {}", String::from_utf8_lossy(&body[..length]));
     }
     Ok(chunked)
 }
 
-/// One line without its end; none at the end of the stream.
+/// Reads one line without its terminator. Returns `None` at the end of the stream.
 fn next_line(reader: &mut impl BufRead) -> anyhow::Result<Option<String>> {
     let mut bytes = Vec::new();
     reader.take(LINE_BYTES_MAX).read_until(b'\n', &mut bytes)?;
@@ -235,7 +236,7 @@ fn next_line(reader: &mut impl BufRead) -> anyhow::Result<Option<String>> {
     Ok(Some(String::from_utf8(bytes)?))
 }
 
-/// Collects events until the stream ends.
+/// Reads and buffers events until the stream ends.
 fn read_events(mut reader: impl BufRead, format: Format, shared: &Incoming) -> anyhow::Result<()> {
     let (mut cursor, mut data) = (String::new(), String::new());
     while let Some(line) = next_line(&mut reader)? {
@@ -245,7 +246,7 @@ fn read_events(mut reader: impl BufRead, format: Format, shared: &Incoming) -> a
                     push_event(&line, String::new(), shared)?;
                 }
             }
-            // Fields up to an empty line (WHATWG HTML, section 9.2).
+            // An empty line terminates the fields of an event (WHATWG HTML, section 9.2).
             Format::Sse => {
                 if let Some(value) = line.strip_prefix("id:") {
                     cursor = value.trim_start().to_owned();
@@ -278,7 +279,7 @@ fn push_event(data: &str, cursor: String, shared: &Incoming) -> anyhow::Result<(
     Ok(())
 }
 
-/// The body of a chunked answer.
+/// Decoder for a response body with chunked transfer encoding.
 struct Chunks<R> {
     inner: R,
     left: usize,
@@ -290,7 +291,7 @@ impl<R: BufRead> Read for Chunks<R> {
             let invalid = |message: String| std::io::Error::new(std::io::ErrorKind::InvalidData, message);
             let mut line = next_line(&mut self.inner).map_err(|error| invalid(error.to_string()))?;
             if line.as_deref() == Some("") {
-                // The end of the chunk before.
+                // Skip the line break that terminates the previous chunk.
                 line = next_line(&mut self.inner).map_err(|error| invalid(error.to_string()))?;
             }
             let Some(line) = line else { return Ok(0) };

@@ -1,4 +1,4 @@
-//! What a process costs, as /proc tells it, and what a folder takes on the disk.
+//! Resource usage of a process (from `/proc`) and disk usage of a directory.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -7,18 +7,18 @@ use std::time::Duration;
 
 use anyhow::Context;
 
-/// Processor time and memory of a process since its start.
+/// CPU time and memory usage of a process.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
-    /// Time on a processor, user and system, all threads.
+    /// User and system CPU time of all threads since the process started.
     pub cpu: Duration,
-    /// Largest resident memory so far.
+    /// Peak resident memory.
     pub rss_peak_bytes: u64,
-    /// Resident memory now.
+    /// Current resident memory.
     pub rss_bytes: u64,
 }
 
-/// Reads /proc for one process.
+/// Reads the usage of process `pid` from `/proc`.
 pub fn of_process(pid: u32) -> anyhow::Result<Usage> {
     let read = |name: &str| {
         let path = format!("/proc/{pid}/{name}");
@@ -34,7 +34,7 @@ pub fn of_process(pid: u32) -> anyhow::Result<Usage> {
     })
 }
 
-/// User and system time in ticks. The program's name, in brackets, may hold spaces.
+/// Returns the sum of user and system time in clock ticks. The command name, in parentheses, may contain spaces.
 fn cpu_ticks(stat: &str) -> Option<u64> {
     let after_name = stat.rsplit_once(") ")?.1;
     let mut fields = after_name.split_ascii_whitespace().skip(11);
@@ -48,14 +48,14 @@ fn kilobytes(status: &str, name: &str) -> Option<u64> {
     line.split_ascii_whitespace().nth(1)?.parse().ok()
 }
 
-/// Bytes that the files below a folder take on the disk: blocks, not lengths.
+/// Returns the disk usage of all files under `dir` in bytes, counting allocated blocks rather than file lengths.
 pub fn disk_bytes(dir: &Path) -> anyhow::Result<u64> {
     let mut bytes = 0;
     let mut pending = vec![dir.to_owned()];
     while let Some(dir) = pending.pop() {
         for item in fs::read_dir(&dir).with_context(|| dir.display().to_string())? {
             let item = item?;
-            // A file may go while we look.
+            // The file may have been deleted during the scan.
             let Ok(metadata) = item.metadata() else { continue };
             if metadata.is_dir() {
                 pending.push(item.path());

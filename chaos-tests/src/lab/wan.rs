@@ -1,8 +1,10 @@
-//! A wide-area network in user space: it carries the datagrams between nodes and cuts, delays, loses, doubles, reorders,
-//! damages and slows them, each direction on its own and by a seed.
+//! A user-space WAN emulator for UDP.
 //!
-//! Each node has a public address at which the emulator listens, as behind a NAT. So it needs no rights and nothing of the
-//! kernel but UDP, and what it drops it drops without a word to either end, as a cut cable does.
+//! The emulator relays datagrams between nodes and applies partitions, delay, loss, duplication, reordering, corruption
+//! and rate limits. Each direction has its own settings and seeded random generator.
+//!
+//! Each node has a public address on which the emulator listens, as with NAT, so no privileges or kernel features are
+//! required. Datagrams are dropped silently, without an error at either end, as on a severed cable.
 
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, UdpSocket};
@@ -17,20 +19,20 @@ use crate::scenario::format::quantity::Share;
 use crate::scenario::network::{Direction, Network};
 use crate::sim::rng::SimRng;
 
-/// How often a waiting thread looks whether the network is still there.
+/// Interval at which an idle thread checks whether the emulator has been dropped.
 const SHUTDOWN_POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// Bytes of the headers of IPv4 and UDP, which take time on a line too.
+/// Size of the IPv4 and UDP headers, which count towards the rate limit.
 const HEADER_BYTES: u64 = 28;
-/// Bytes that wait before a line with a rate, unless its `queue` says otherwise.
+/// Default queue size of a rate-limited path, in bytes.
 const QUEUE_BYTES: u64 = 128 * 1024;
-/// Datagrams under way on all lines; more count as dropped by a queue.
+/// Maximum number of datagrams in flight on all paths. Further datagrams count as queue drops.
 const IN_FLIGHT_MAX: usize = 200_000;
 
-/// The lines between some nodes; they end with this value.
+/// Emulated network paths between a set of nodes. Dropping this value stops the emulator.
 pub struct Wan(Arc<Shared>);
 
 struct Shared {
-    /// Of each node the socket at its public address, and where it really listens.
+    /// The socket bound to each node's public address, and the node's real address.
     ends: Vec<(UdpSocket, SocketAddr)>,
     began: Instant,
     state: Mutex<State>,
@@ -40,12 +42,12 @@ struct Shared {
 #[derive(Default)]
 struct State {
     paths: BTreeMap<Direction, PathState>,
-    /// By microsecond of arrival, then in the order in which they were sent.
+    /// Datagrams in flight, ordered by arrival time in microseconds and then by send order.
     in_flight: BTreeMap<(u64, u64), (Direction, Vec<u8>)>,
     sent: u64,
 }
 
-/// One direction. Times are microseconds.
+/// One direction of an emulated path. Times are in microseconds.
 struct PathState {
     shape: LineChange,
     rng: SimRng,
@@ -72,7 +74,7 @@ impl PathState {
         self.count(name, is_hit)
     }
 
-    /// When a datagram arrives: never, once or twice.
+    /// Applies the path's impairments to a datagram and returns its arrival times: none if dropped, two if duplicated.
     fn transmit(&mut self, now: u64, bytes: &mut [u8]) -> Vec<u64> {
         let (shape, size) = (self.shape, bytes.len() as u64);
         if self.count("dropped_by_cut", self.is_cut)
@@ -89,7 +91,7 @@ impl PathState {
             }
             self.free_at += transmit_time(size + HEADER_BYTES);
         }
-        // A line is good or bad for a while (Gilbert and Elliott).
+        // Gilbert-Elliott burst loss model: the path alternates between a good and a bad state.
         let transition = if self.is_in_burst { shape.burst_end.or(Some(LineChange::BURST_END)) } else { shape.burst };
         self.is_in_burst ^= transition.is_some_and(|share| self.rng.hits(share));
         if self.hits("lost_packets", shape.loss)
@@ -97,11 +99,12 @@ impl PathState {
         {
             return Vec::new();
         }
-        // The kernel gives it a good checksum, so that QUIC has to find the damage.
+        // The kernel computes a valid UDP checksum on resending, so QUIC has to detect the corruption.
         if size > 0 && self.hits("corrupt_packets", shape.corrupt) {
             bytes[self.rng.below(size) as usize] ^= 1 << self.rng.below(8);
         }
         let (delay, jitter) = (shape.delay.unwrap_or_default().0, shape.jitter.unwrap_or_default().0);
+        // Jitter never reorders datagrams. Only the `reorder` setting does.
         self.last_arrival = self.last_arrival.max(self.free_at + delay + self.rng.below(jitter + 1));
         let late = if self.hits("reordered", shape.reorder) { 1_000 + self.rng.below(delay + 1) } else { 0 };
         vec![self.last_arrival + late; 1 + usize::from(self.hits("duplicates", shape.duplicate))]
@@ -109,8 +112,10 @@ impl PathState {
 }
 
 impl Wan {
-    /// Whole lines without delay in these directions, and none in others. Each node has a public address, whose port may be
-    /// 0, and the one that it sends from.
+    /// Starts an emulator with an unimpaired path for each of `directions`. Other directions carry no traffic.
+    ///
+    /// Each element of `nodes` is a node's public address, whose port may be 0, and the real address that it sends
+    /// from.
     pub fn start(nodes: &[(SocketAddr, SocketAddr)], directions: &[Direction], seed: u64) -> anyhow::Result<Wan> {
         let mut ends = Vec::new();
         for (public, own) in nodes {
@@ -130,17 +135,17 @@ impl Wan {
         Ok(Wan(shared))
     }
 
-    /// Where the others find a node.
+    /// Returns the public address at which other nodes reach `node`.
     pub fn address(&self, node: usize) -> anyhow::Result<SocketAddr> {
         Ok(self.0.ends[node].0.local_addr()?)
     }
 
-    /// Cuts all lines, or heals them.
+    /// Cuts or heals all paths.
     pub fn cut_all(&self, is_cut: bool) {
         lock(&self.0.state).paths.values_mut().for_each(|line| line.is_cut = is_cut);
     }
 
-    /// What all lines did so far, by the names of the counters of scenarios.
+    /// Returns the impairment counters summed over all paths, keyed by their scenario counter names.
     #[must_use]
     pub fn counts(&self) -> BTreeMap<&'static str, u64> {
         let mut sums = BTreeMap::new();
@@ -171,7 +176,7 @@ impl Drop for Wan {
     }
 }
 
-/// Does something on a thread of its own for as long as there are lines.
+/// Calls `work` repeatedly on a new thread until the emulator is dropped.
 fn repeat(shared: Weak<Shared>, mut work: impl FnMut(&Shared) + Send + 'static) {
     std::thread::spawn(move || {
         while let Some(shared) = shared.upgrade().filter(|shared| !lock(&shared.state).paths.is_empty()) {
@@ -212,7 +217,7 @@ impl Shared {
         }
         let Some((_, ((from, to), bytes))) = state.in_flight.pop_first() else { return };
         drop(state);
-        // A node that does not listen is like one that is away.
+        // A send error is equivalent to the destination being down.
         let _ = self.ends[from].0.send_to(&bytes, self.ends[to].1);
     }
 }
@@ -221,8 +226,8 @@ impl Shared {
 mod tests {
     use super::*;
 
-    /// Sends 10,000 datagrams of 1,000 bytes with their headers, one each millisecond; gives their arrivals, and how many were
-    /// changed.
+    /// Sends 10,000 datagrams of 1,000 bytes (including headers) at 1 ms intervals. Returns their arrival times and the
+    /// number of corrupted datagrams.
     fn send(keys: &str) -> (Vec<u64>, usize) {
         let mut line = PathState {
             shape: toml::from_str(keys).expect("valid path settings"),

@@ -1,4 +1,4 @@
-//! Bytes on the wire: as the links count them themselves, and as the interface saw them.
+//! Measurement of network traffic, from the nodes' link counters and at the loopback interface.
 
 use std::process::{Command, Stdio};
 
@@ -7,8 +7,8 @@ use serde_json::Value;
 
 use super::{Client, Lab};
 
-/// Bytes that a node's links have sent since it started, as the node counts them itself: frames as they
-/// enter QUIC.
+/// Returns the bytes that a node has sent on its links since it started. The node counts frames as it passes them to
+/// QUIC.
 pub fn link_bytes(client: &Client) -> anyhow::Result<u64> {
     let status = client.status()?;
     let links = status["links"].as_array().context("the status has no links")?;
@@ -16,32 +16,33 @@ pub fn link_bytes(client: &Client) -> anyhow::Result<u64> {
     bytes.sum::<Option<u64>>().with_context(|| format!("a link has no bytes_out field: {links:?}"))
 }
 
-/// The same for a whole lab.
+/// Returns the sum of [`link_bytes`] over all nodes of a lab.
 pub fn total_link_bytes(lab: &Lab) -> anyhow::Result<u64> {
     lab.nodes().iter().map(|node| link_bytes(node.client())).sum()
 }
 
-/// The sum of a metric over its labels; none when it is not there.
+/// Sums a Prometheus metric over all its label sets. Returns `None` if the metric is absent.
 pub fn metric_sum(text: &str, name: &str) -> Option<u64> {
     let samples = text.lines().filter_map(|line| {
         let rest = line.strip_prefix(name)?;
         let value = if rest.starts_with('{') { rest.rsplit_once("} ")?.1 } else { rest.strip_prefix(' ')? };
         value.split(' ').next()?.parse::<f64>().ok()
     });
-    // Counters are whole numbers far below 2^53.
+    // Counters are integers far below 2^53, so the conversion is exact.
     samples.reduce(|sum, value| sum + value).map(|sum| sum as u64)
 }
 
-/// Counts the packets that a lab's nodes send on the loopback interface, in an nftables table of its
-/// own that goes with this value.
+/// Counter of the mesh traffic that a lab's nodes send on the loopback interface.
+///
+/// It uses a dedicated nftables table, which is deleted on drop.
 pub struct InterfaceCounter {
     table: String,
 }
 
 impl InterfaceCounter {
-    /// Sets the counter up; the error says why this machine cannot.
+    /// Installs the counter. Fails without root privileges or nftables.
     pub fn install(lab: &Lab) -> anyhow::Result<InterfaceCounter> {
-        ensure!(rustix::process::geteuid().is_root(), "requires root privileges");
+        ensure!(rustix::process::geteuid().is_root(), "counting traffic with nftables requires root privileges");
         let ports: Vec<String> = lab.nodes().iter().map(|node| node.mesh().port().to_string()).collect();
         let table = format!("vatra_lab_{}_{}", std::process::id(), ports[0]);
         let script = format!(
@@ -53,7 +54,7 @@ impl InterfaceCounter {
         Ok(InterfaceCounter { table })
     }
 
-    /// Bytes of IP packets that the nodes have sent since the counter was set up.
+    /// Returns the total size of the IP packets sent since the counter was installed.
     pub fn bytes(&self) -> anyhow::Result<u64> {
         let text = nft(&["-j", "list", "table", "inet", &self.table], "")?;
         let listing: Value = serde_json::from_str(&text).context("nft returned invalid JSON")?;

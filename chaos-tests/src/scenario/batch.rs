@@ -1,4 +1,4 @@
-//! Many runs at once, told in the order in which they were asked for.
+//! Parallel execution of simulator runs, with results reported in request order.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -10,31 +10,31 @@ use crate::scenario::simulated::{self, HarnessPanic};
 use crate::scenario::swarm;
 use crate::scenario::verdict::Outcome;
 
-/// One run to make.
+/// A request to run one scenario with one seed.
 #[derive(Clone, Debug)]
 pub struct RunRequest {
-    /// The scenario; `None` = drawn from the seed.
+    /// The scenario, or `None` to generate one from the seed.
     pub scenario: Option<Scenario>,
-    /// The file that it came from.
+    /// Name of the scenario file, if any.
     pub file: Option<String>,
-    /// The seed.
+    /// Seed of the run.
     pub seed: u64,
 }
 
 impl RunRequest {
-    /// A run of a scenario that is drawn from the seed.
+    /// Creates a request for the scenario that `seed` generates.
     #[must_use]
     pub fn generated(seed: u64) -> RunRequest {
         RunRequest { scenario: None, file: None, seed }
     }
 
-    /// What is run.
+    /// Returns the scenario to run, generating it if necessary.
     #[must_use]
     pub fn scenario(&self) -> Scenario {
         self.scenario.clone().unwrap_or_else(|| swarm::scenario(self.seed))
     }
 
-    /// The line that runs it again.
+    /// Returns the command line that reproduces the run.
     #[must_use]
     pub fn reproduce(&self) -> String {
         match &self.file {
@@ -43,27 +43,31 @@ impl RunRequest {
         }
     }
 
-    /// Runs it.
+    /// Runs the scenario in the simulator.
     ///
     /// # Errors
-    /// The harness panicked.
+    ///
+    /// Fails if the harness itself panics.
     pub fn run(&self) -> Result<Outcome, HarnessPanic> {
         let outcome = simulated::run(&self.scenario(), self.seed)?;
         Ok(Outcome { file: self.file.clone(), reproduce: self.reproduce(), ..outcome })
     }
 }
 
-/// How many runs to make at the same time: as many as asked for, or one for each processor.
+/// Returns the number of parallel runs: `requested` if given, and otherwise the number of CPUs.
 #[must_use]
 pub fn jobs(requested: Option<u16>) -> usize {
     let cpus = || thread::available_parallelism().map_or(1, std::num::NonZero::get);
     requested.map_or_else(cpus, usize::from)
 }
 
-/// Runs everything on so many threads. `tell` hears of each run in order, and says whether to go on.
+/// Executes `requests` on `jobs` threads and passes each outcome to `on_outcome` in request order.
+///
+/// Stops early if `on_outcome` returns `false`.
 ///
 /// # Errors
-/// The harness panicked.
+///
+/// Fails if the harness itself panics.
 pub fn run(
     requests: &[RunRequest],
     jobs: usize,
@@ -98,6 +102,7 @@ fn in_order(
     requests: &[RunRequest],
     on_outcome: &mut impl FnMut(&RunRequest, Outcome) -> bool,
 ) -> Result<(), HarnessPanic> {
+    // Buffer outcomes that finish out of order, so that the output does not depend on thread scheduling.
     let mut early: BTreeMap<usize, Outcome> = BTreeMap::new();
     let mut next = 0;
     for (index, outcome) in receiver {

@@ -1,4 +1,4 @@
-//! The verbs of the command line that are about scenarios.
+//! The scenario subcommands of `vatra-chaos`.
 
 mod chaos;
 mod compare;
@@ -17,105 +17,105 @@ use crate::scenario::verdict::HARNESS_EXIT_CODE;
 
 pub use self::chaos::ChaosCommand;
 
-/// What the simulator does.
+/// Subcommands of `vatra-chaos sim`.
 #[derive(Debug, Subcommand)]
 pub enum SimCommand {
-    /// Run a scenario.
+    /// Run scenarios in the simulator.
     Run(Run),
-    /// Run many seeds: of a scenario, or each of a scenario drawn from the seed.
+    /// Run a range of seeds, with one scenario or with a random scenario per seed.
     Seeds(Seeds),
-    /// Run drawn scenarios for a while.
+    /// Run random scenarios for a fixed time.
     Swarm(Swarm),
-    /// Run again what a seed draws, or what failed in a report.
+    /// Rerun a seed or the run in a report.
     Replay(Replay),
-    /// Find the smallest scenario that still fails.
+    /// Minimise a failing scenario.
     Shrink(Shrink),
-    /// Show the first event in which two runs differ.
+    /// Show the first event at which two runs diverge.
     Diff(Diff),
-    /// Tell which node accepted the entries of a record, when, and by which path.
+    /// Trace when and from which peer each node received the entries of a record.
     Why(Why),
-    /// List the scenarios that come with the program.
+    /// List the built-in scenarios.
     List(List),
-    /// Explain a scenario, a verb, an invariant, a counter or a profile.
+    /// Describe a scenario, verb, invariant, counter or link profile.
     Explain(Explain),
 }
 
-/// Run a scenario.
+/// Run scenarios in the simulator.
 #[derive(Debug, Args)]
 pub struct Run {
-    /// Scenario files, or names from `list`.
+    /// Scenario files, or names of built-in scenarios (see `list`).
     #[arg(required = true, value_name = "FILE")]
     pub files: Vec<String>,
-    /// Another seed than the file's.
+    /// Override the seed of the scenario.
     #[arg(long, value_name = "N")]
     pub seed: Option<u64>,
-    /// Print the report as JSON, one line for each file.
+    /// Print the report as JSON, one line per scenario.
     #[arg(long)]
     pub json: bool,
-    /// Also write the report, as JSON, to this file.
+    /// Also write the JSON report to this file.
     #[arg(long, value_name = "FILE")]
     pub report: Option<PathBuf>,
-    /// Also write every event to this file, for `diff`.
+    /// Also write all events to this file, for use with `diff`.
     #[arg(long, value_name = "FILE")]
     pub history: Option<PathBuf>,
-    /// Tell every step as well.
+    /// Also print every step.
     #[arg(long, short)]
     pub verbose: bool,
-    /// Tell one line of each run that passes.
+    /// Print only one line for each run that passes.
     #[arg(long, conflicts_with_all = ["json", "verbose"])]
     pub brief: bool,
-    /// Runs at the same time, of several files; one for each processor by default.
+    /// Number of scenarios to run in parallel (default: the number of CPUs).
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=256))]
     pub jobs: Option<u16>,
 }
 
-/// Run many seeds.
+/// Run a range of seeds.
 #[derive(Debug, Args)]
 pub struct Seeds {
-    /// Seeds from A up to but not including B, as in Rust.
+    /// Range of seeds, from A (inclusive) to B (exclusive).
     #[arg(value_name = "A..B", value_parser = seeds::parse_range)]
     pub seeds: std::ops::Range<u64>,
-    /// The scenario; without, each seed draws its own mesh, lines, work and faults.
+    /// Scenario to run (default: generate a random mesh, network, workload and faults from each seed).
     #[arg(long, value_name = "FILE")]
     pub scenario: Option<String>,
-    /// Print one line of JSON for each seed.
+    /// Print one line of JSON per seed.
     #[arg(long)]
     pub json: bool,
-    /// Write the report of the first failure, as JSON, to this file.
+    /// Write the JSON report of the first failure to this file.
     #[arg(long, value_name = "FILE")]
     pub report: Option<PathBuf>,
-    /// Run the seeds and scenarios that are kept in this folder first.
+    /// First run the regression seeds and scenarios in this directory.
     #[arg(long, value_name = "DIR")]
     pub kept: Option<PathBuf>,
-    /// Runs at the same time; one for each processor by default.
+    /// Number of parallel runs (default: the number of CPUs).
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=256))]
     pub jobs: Option<u16>,
 }
 
-/// Run drawn scenarios for a while.
+/// Run random scenarios for a fixed time.
 #[derive(Debug, Args)]
 pub struct Swarm {
-    /// How long.
+    /// Duration in minutes.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=100_000))]
     pub minutes: u64,
-    /// The first seed; drawn by default.
+    /// First seed (default: random).
     #[arg(long, value_name = "N")]
     pub from: Option<u64>,
-    /// Print one line of JSON for each seed.
+    /// Print one line of JSON per seed.
     #[arg(long)]
     pub json: bool,
-    /// Write the report of the first failure, as JSON, to this file.
+    /// Write the JSON report of the first failure to this file.
     #[arg(long, value_name = "FILE")]
     pub report: Option<PathBuf>,
-    /// Runs at the same time; one for each processor by default.
+    /// Number of parallel runs (default: the number of CPUs).
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=256))]
     pub jobs: Option<u16>,
 }
 
-/// Run something again.
+/// Rerun a seed or the run in a report.
 #[derive(Debug, Args)]
 pub struct Replay {
-    /// A seed, or a report of `--report`.
+    /// A seed, or a report written by `--report`.
     #[arg(value_name = "SEED|REPORT")]
     pub input: String,
     /// Print the report as JSON.
@@ -124,73 +124,73 @@ pub struct Replay {
     /// Print the scenario instead of running it.
     #[arg(long)]
     pub print: bool,
-    /// Tell every step as well.
+    /// Also print every step.
     #[arg(long, short)]
     pub verbose: bool,
 }
 
-/// Find the smallest scenario that still fails.
+/// Minimise a failing scenario.
 #[derive(Debug, Args)]
 pub struct Shrink {
-    /// A seed, a report of `--report`, a scenario file, or a name from `list`.
+    /// A seed, a report written by `--report`, a scenario file, or the name of a built-in scenario.
     #[arg(value_name = "SEED|REPORT|FILE")]
     pub input: String,
-    /// The seed, of a scenario file.
+    /// Override the seed of the scenario file.
     #[arg(long, value_name = "N")]
     pub seed: Option<u64>,
-    /// Give up looking for smaller ones after so many seconds.
+    /// Time limit for the search, in seconds.
     #[arg(long, value_name = "S", default_value_t = 110, value_parser = clap::value_parser!(u64).range(1..=86_400))]
     pub seconds: u64,
-    /// Also write the scenario to this file.
+    /// Also write the minimised scenario to this file.
     #[arg(long, value_name = "FILE")]
     pub out: Option<PathBuf>,
 }
 
-/// Show where two runs part.
+/// Show the first event at which two runs diverge.
 #[derive(Debug, Args)]
 pub struct Diff {
-    /// A history of `run --history`, a report, a seed, or FILE@SEED.
+    /// First run: a history written by `run --history`, a report, a seed, or FILE@SEED.
     #[arg(value_name = "A")]
     pub a: String,
-    /// The other one.
+    /// Second run, in any of the same forms.
     #[arg(value_name = "B")]
     pub b: String,
-    /// The scenario that seeds run; without, each draws its own.
+    /// Scenario to run for plain seeds (default: generate one from each seed).
     #[arg(long, value_name = "FILE")]
     pub scenario: Option<String>,
 }
 
-/// Tell how a record got where it is.
+/// Trace the replication of a record.
 #[derive(Debug, Args)]
 pub struct Why {
-    /// The beginning of a record's id, of an entry's hash or of a log's id, or LOG/NUMBER for one entry of a log.
+    /// Prefix of a record ID, entry hash or log ID, or LOG/NUMBER for a single entry.
     #[arg(value_name = "RECORD")]
     pub record: String,
-    /// What to run: a scenario file, a name from `list`, a report, or a seed that draws its own.
+    /// Run to trace: a scenario file, a built-in scenario, a report, or a seed.
     #[arg(long, value_name = "FILE|REPORT|SEED")]
     pub run: String,
-    /// The seed, of a scenario file.
+    /// Override the seed of the scenario file.
     #[arg(long, value_name = "N")]
     pub seed: Option<u64>,
 }
 
-/// List the scenarios.
+/// List the built-in scenarios.
 #[derive(Debug, Args)]
 pub struct List {
-    /// Print one line of JSON for each.
+    /// Print one line of JSON per scenario.
     #[arg(long)]
     pub json: bool,
 }
 
-/// Explain something.
+/// Describe a scenario or a term of the scenario format.
 #[derive(Debug, Args)]
 pub struct Explain {
-    /// A scenario, a verb, an invariant, a counter or a profile; without, all words.
+    /// A scenario, verb, invariant, counter or link profile (default: list all terms).
     #[arg(value_name = "WORD")]
     pub word: Option<String>,
 }
 
-/// Does what the command line says.
+/// Executes a `vatra-chaos sim` subcommand and returns its exit code.
 #[must_use]
 pub fn execute(command: SimCommand) -> ExitCode {
     let result = match command {
@@ -207,7 +207,7 @@ pub fn execute(command: SimCommand) -> ExitCode {
     exit_code(result)
 }
 
-/// The same of what serves both backends.
+/// Executes a subcommand that supports both backends and returns its exit code.
 #[must_use]
 pub fn execute_chaos(command: ChaosCommand) -> ExitCode {
     exit_code(chaos::execute(command))
@@ -224,7 +224,7 @@ fn exit_code(result: anyhow::Result<u8>) -> ExitCode {
     }
 }
 
-/// A scenario from the command line, if the simulator can run it.
+/// Loads the scenario `name` and checks that the simulator supports it.
 fn load(name: &str) -> anyhow::Result<crate::scenario::library::LoadedScenario> {
     let loaded = crate::scenario::library::load(name)?;
     simulated::check(&loaded.scenario).map_err(|error| error.in_file(name, &loaded.text))?;

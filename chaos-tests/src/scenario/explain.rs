@@ -1,4 +1,4 @@
-//! Words, verbs, invariants, counters and scenarios, explained.
+//! Reference text for `vatra-chaos explain`: keys, verbs, invariants, counters, link profiles and scenarios.
 
 use std::fmt::Write as _;
 
@@ -11,7 +11,7 @@ use crate::scenario::simulated::{COUNTERS, NODE_COUNTERS, PROCESS_BACKENDS, UNSU
 use crate::scenario::verdict::INVARIANTS;
 use crate::sim::hostile::Act;
 
-/// The keys of a file, but for the arguments of verbs.
+/// The keys of a scenario file and their descriptions, excluding the arguments of verbs.
 const KEYS: &[(&str, &str)] = &[
     ("schema", "version of the file format; must be 1"),
     ("name", "name of the scenario in reports"),
@@ -95,7 +95,7 @@ const KEYS: &[(&str, &str)] = &[
     ("must_bite", "counter values that prove that the steps took effect; otherwise the run is void"),
 ];
 
-/// All that a word means, if it is one of the format's.
+/// Returns all descriptions of a term of the scenario format, or `None` if the term is unknown.
 #[must_use]
 pub fn term(word: &str) -> Option<String> {
     let mut text = meaning(word).unwrap_or_default();
@@ -146,7 +146,7 @@ fn meaning(word: &str) -> Option<String> {
 
 fn verb(row: &Row) -> String {
     let mut text = format!("{}: {}.\n", row.name, row.about.trim());
-    // What `set` makes of lines stands in the step itself.
+    // The link settings of `set` are keys of the step itself, not a named argument.
     for parameter in row.parameters.iter().filter(|parameter| parameter.kind != "LineChange") {
         let need = if parameter.is_required() { "required" } else { "optional" };
         let _ = writeln!(text, "  {} ({need}): {}; {}", parameter.key, parameter.about(), (parameter.expected)());
@@ -170,7 +170,7 @@ fn verb(row: &Row) -> String {
     text
 }
 
-/// Everything that can be explained.
+/// Returns the list of all terms, grouped by kind.
 #[must_use]
 pub fn terms() -> String {
     let list = |names: Vec<&str>| names.join(", ");
@@ -190,7 +190,7 @@ pub fn terms() -> String {
     text
 }
 
-/// A scenario in words.
+/// Returns a readable summary of a scenario.
 #[must_use]
 pub fn scenario(scenario: &Scenario) -> String {
     let mut text = format!("{}: {}\n", scenario.name, scenario.why);
@@ -227,7 +227,7 @@ pub fn scenario(scenario: &Scenario) -> String {
 mod tests {
     use super::*;
 
-    /// A key that is none is refused with a list of those that there are.
+    /// Extracts the valid keys of each table from the error message for an unknown key.
     #[test]
     fn all_scenario_keys_have_descriptions() {
         for table in ["", "mesh.", "link.default.", "workload.", "workload.trace.", "swarm.", "core.", "expect."] {

@@ -1,6 +1,6 @@
-//! Scenario files: what they say, apart from who runs them. `docs/simulator.md` is the reference.
+//! The scenario file format, independent of any backend. The reference is `docs/internals/simulator.md`.
 //!
-//! The types are the format: files are read into them and printed from them.
+//! The types in this module define the format: files are deserialised into them and serialised from them.
 
 pub mod error;
 pub mod quantity;
@@ -31,57 +31,57 @@ use crate::scenario::format::selector::{Links, Nodes};
 use crate::scenario::format::step::Step;
 use crate::scenario::format::text::{Count, in_order};
 
-/// The version of the format.
+/// The current version of the format.
 pub const SCHEMA: Schema = Count(1);
-/// A version of the format that can be read.
+/// A supported version of the format.
 pub type Schema = Count<1, 1>;
-/// Steps of a scenario.
+/// Maximum number of steps in a scenario.
 pub const STEPS_MAX: usize = 1_000;
-/// The longest scenario.
+/// Maximum duration of a scenario (24 hours).
 pub const DURATION_MAX: Span = Span(86_400_000_000);
 
-/// A whole scenario.
+/// A scenario: a mesh, a workload, faults and expected results.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Scenario {
-    /// The version of the format.
+    /// Version of the format.
     pub schema: Schema,
-    /// Its name.
+    /// Name of the scenario.
     pub name: String,
-    /// What it is for.
+    /// Purpose of the scenario.
     #[serde(default)]
     pub why: String,
-    /// Everything that is drawn comes from it.
+    /// Seed for all random choices.
     #[serde(default = "default_seed")]
     pub seed: u64,
-    /// What can run it.
+    /// Backends that may run the scenario.
     #[serde(default = "default_backends")]
     pub backends: Vec<Backend>,
-    /// How long faults last.
+    /// Duration of the workload and the faults.
     pub duration: Span,
-    /// Time for a healed mesh to agree.
+    /// Time allowed for the healed mesh to converge.
     #[serde(default = "default_settle")]
     pub settle: Span,
-    /// Who takes part.
+    /// The nodes and their links.
     pub mesh: Mesh,
-    /// What links are like, in the order of the file; a later rule wins over an earlier one.
+    /// Network conditions in file order, with the default first. A later rule overrides an earlier one.
     #[serde(rename = "link", default, with = "in_order")]
     pub links: Vec<(Links, LineChange)>,
-    /// What people do.
+    /// The client load.
     #[serde(default)]
     pub workload: Workload,
-    /// What goes wrong, and when.
+    /// Scheduled faults and actions.
     #[serde(rename = "step", default, deserialize_with = "skip_steps", skip_serializing)]
     pub steps: Vec<Step>,
-    /// What goes wrong by chance.
+    /// Random faults.
     pub swarm: Option<Swarm>,
-    /// Who is healed first.
+    /// The nodes that are healed first.
     #[serde(default, skip_serializing_if = "is_default")]
     pub core: Core,
-    /// What must come of it beyond the invariants.
+    /// Requirements in addition to the invariants.
     #[serde(default, skip_serializing_if = "is_default")]
     pub expect: Expect,
-    /// What must have happened for the verdict to mean anything.
+    /// Counter conditions that prove that the faults took effect. The run is void unless all of them hold.
     #[serde(default, with = "in_order", skip_serializing_if = "Vec::is_empty")]
     pub must_bite: Vec<(String, Comparison<u64>)>,
 }
@@ -102,34 +102,34 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
-/// Steps are read one by one, each by its verb.
+/// Skips the steps. `Scenario::parse` reads them separately, because their keys depend on the verb.
 fn skip_steps<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Step>, D::Error> {
     Vec::<IgnoredAny>::deserialize(deserializer).map(|_| Vec::new())
 }
 
-/// What runs a scenario.
+/// A backend that runs scenarios.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub enum Backend {
-    /// The simulator.
+    /// The deterministic simulator.
     #[default]
     Sim,
-    /// Processes in network namespaces.
+    /// Real processes in network namespaces.
     Netns,
-    /// Containers. Files may name it; nothing runs them there.
+    /// Containers. Accepted in scenario files, but not implemented.
     #[value(skip)]
     Compose,
 }
 
-/// Faults by chance.
+/// Settings for random fault injection (swarm testing).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, expecting = "a table [swarm]")]
 pub struct Swarm {
-    /// Which.
+    /// Kinds of fault to choose from.
     pub kinds: Vec<SwarmKind>,
-    /// Time from one fault to the next.
+    /// Interval between faults.
     pub period: Between<Span>,
-    /// Share of the run without any, at its end.
+    /// Fraction of the run, at its end, that has no random faults.
     #[serde(default = "default_quiet")]
     pub quiet: Share,
 }
@@ -138,7 +138,7 @@ fn default_quiet() -> Share {
     Share(250_000)
 }
 
-/// A kind of fault that a swarm draws from.
+/// A kind of fault that a swarm can inject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[expect(missing_docs, reason = "each variant names a verb or a group of verbs")]
@@ -161,38 +161,39 @@ pub enum SwarmKind {
     Revoke,
 }
 
-/// Who is healed in the liveness phase.
+/// Selection of the core: the nodes that are healed in the liveness phase and must converge.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, expecting = "a table [core]")]
 pub struct Core {
-    /// Who stays broken; `None` = drawn.
+    /// Nodes that stay faulty, or `None` for a random choice.
     pub keep_broken: Option<Nodes>,
 }
 
-/// What must come of a run.
+/// Requirements that a run must meet in addition to the invariants.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, expecting = "a table [expect]")]
 pub struct Expect {
-    /// Time from the heal until the core agrees.
+    /// Bound on the time from the final heal until the core converges.
     pub converge_after_heal: Option<Comparison<Span>>,
-    /// Time from a write to its acknowledgement, 99 of 100.
+    /// Bound on the p99 latency from a write to its acknowledgement.
     pub local_write_p99: Option<Comparison<Span>>,
-    /// Time from the last heal by a step until everybody has what was written before it.
+    /// Bound on the time from the last heal by a step until all nodes have all earlier writes.
     pub converge_after_own_heal: Option<Comparison<Span>>,
-    /// Time from a write until another node has it, half of them.
+    /// Bound on the median latency from a write to its arrival at another node.
     pub propagation_p50: Option<Comparison<Span>>,
-    /// The same, 99 of 100.
+    /// Bound on the p99 latency from a write to its arrival at another node.
     pub propagation_p99: Option<Comparison<Span>>,
-    /// Metrics and counters by name.
+    /// Bounds on metrics and counters, by name.
     #[serde(rename = "metric", with = "in_order", skip_serializing_if = "Vec::is_empty")]
     pub metrics: Vec<(String, Comparison<f64>)>,
 }
 
 impl Scenario {
-    /// Reads a file's text. `name` is the file's name, for errors.
+    /// Parses and validates the text of a scenario file. `name` is the file name used in errors.
     ///
     /// # Errors
-    /// The text is no scenario: the error says where and why.
+    ///
+    /// Returns the location and cause of the first problem if the text is not a valid scenario.
     pub fn read(name: &str, text: &str) -> Result<Scenario, FileError> {
         Scenario::parse(text).map_err(|error| error.in_file(name, text))
     }
@@ -204,7 +205,7 @@ impl Scenario {
         })?;
         let span = root.span();
         let mut root = Spanned::new(span, DeValue::Table(root.into_inner()));
-        // Another version has other keys, which would be told first.
+        // Check the version first. A file of another version would otherwise be rejected for its unknown keys.
         Keys::of("", root.clone())?.take::<Schema>("schema")?;
         let steps = match root.get_mut() {
             DeValue::Table(table) => table.get("step").and_then(|steps| steps.get_ref().as_array()).cloned(),
@@ -214,20 +215,20 @@ impl Scenario {
         for (index, step) in steps.into_iter().flatten().enumerate() {
             scenario.steps.push(Step::read(&format!("step[{}]", index + 1), step)?);
         }
-        // The default stands below everything else, wherever it is written.
+        // The default rule has the lowest precedence, wherever it appears in the file.
         scenario.links.sort_by_key(|(links, _)| *links != Links::Default);
         scenario.links.iter_mut().for_each(|(_, line)| *line = line.resolved());
         scenario.validate()?;
         Ok(scenario)
     }
 
-    /// Names of all nodes, observers last.
+    /// Returns the names of all nodes, with observers last.
     pub fn node_names(&self) -> impl Iterator<Item = &str> {
         self.mesh.nodes.iter().chain(&self.mesh.observers).map(String::as_str)
     }
 }
 
-/// As a file that reads as the same scenario.
+/// Formats the scenario as TOML that parses back to the same value.
 impl fmt::Display for Scenario {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&toml::to_string(self).map_err(|_| fmt::Error)?)?;

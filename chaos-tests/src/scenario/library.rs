@@ -1,4 +1,4 @@
-//! The scenarios that come with the program.
+//! The built-in scenarios, and loading of scenarios by name or path.
 
 use std::path::Path;
 
@@ -7,7 +7,7 @@ use crate::scenario::format::error::FileError;
 
 macro_rules! library {
     ($($name:literal),+ $(,)?) => {
-        /// Names and texts of the scenarios.
+        /// Names and TOML texts of the built-in scenarios.
         pub const LIBRARY: &[(&str, &str)] =
             &[$(($name, include_str!(concat!("../../scenarios/", $name, ".toml")))),+];
     };
@@ -58,21 +58,22 @@ library!(
     "big-heal",
 );
 
-/// A scenario with where it came from.
+/// A parsed scenario together with its source.
 #[derive(Clone, Debug)]
 pub struct LoadedScenario {
-    /// How it was named.
+    /// The path or built-in name that it was loaded by.
     pub name: String,
-    /// Its text.
+    /// The TOML text.
     pub text: String,
-    /// What it says.
+    /// The parsed scenario.
     pub scenario: Scenario,
 }
 
-/// The scenario of a file, or of the library.
+/// Loads the scenario file `name`, or the built-in scenario of that name if no such file exists.
 ///
 /// # Errors
-/// The file cannot be read, or is no scenario.
+///
+/// Fails if the file cannot be read or is not a valid scenario.
 pub fn load(name: &str) -> Result<LoadedScenario, FileError> {
     let plain = name.strip_suffix(".toml").unwrap_or(name);
     let builtin = LIBRARY.iter().find(|(builtin, _)| *builtin == plain);

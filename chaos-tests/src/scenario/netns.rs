@@ -1,8 +1,8 @@
-//! Real processes as a backend of scenarios: the `vatra` binary, one in each network namespace, used over its API and its
-//! command line.
+//! The `netns` backend, which runs scenarios on real `vatra` processes, each in its own network namespace.
 //!
-//! A run is a second process of this program, in new namespaces for networks, mounts and processes. Whatever it makes is in
-//! them, so the kernel removes it however the run ends. It only writes a [`history`]; [`judge()`] makes the verdict of that.
+//! Nodes are driven through their API and CLI. A run executes in a second process of this binary, inside new network,
+//! mount and PID namespaces, so the kernel releases its resources however it ends. That process only records a
+//! [`history`], which [`check_history`] evaluates afterwards.
 
 mod checker;
 mod clients;
@@ -32,23 +32,24 @@ pub use self::director::run_inner;
 pub use self::support::{Injector, check};
 use super::batch::RunRequest;
 
-/// What the second process is told.
+/// Arguments of the inner process of a run.
 #[derive(Debug, clap::Args)]
 pub struct InnerArgs {
-    /// Folder for the nodes; it has the scenario.
+    /// Working directory for the nodes; contains the scenario.
     work: PathBuf,
-    /// Folder for the history and the nodes' logs.
+    /// Directory for the history and the node logs.
     report: PathBuf,
-    /// The line that runs it again.
+    /// Command line that reproduces the run.
     reproduce: String,
-    /// The binary of the version before.
+    /// Binary of the previous version.
     previous: Option<PathBuf>,
 }
 
-/// Runs a scenario that has passed [`check`], and leaves its history and the logs of its nodes in a folder.
+/// Runs a scenario that has passed [`check`], and writes its history and node logs to the directory `report`.
 ///
 /// # Errors
-/// The harness failed or was interrupted. No process, namespace, mount or store is left either way.
+///
+/// Fails if the harness fails or is interrupted. No process, namespace, mount or store is left behind in any case.
 pub fn run(
     request: &RunRequest,
     report: &Path,
@@ -71,7 +72,7 @@ pub fn run(
     let mut command = system::in_new_namespaces(seconds + 4 * scenario.settle.ms() / 1_000 + 600);
     command.arg(std::env::current_exe()?).arg("inside").args([work.path(), report]).arg(reproduce).args(previous);
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(File::create(&errors)?);
-    // Ctrl-C is for this process, which removes the folder afterwards.
+    // Use a separate process group, so that Ctrl-C reaches only this process, which then removes the directory.
     let mut child = command.process_group(0).spawn().context("failed to run setpriv (from util-linux)")?;
     let notes = BufReader::new(child.stdout.take().context("standard output is piped")?);
     bar.set_length(seconds);
@@ -89,7 +90,7 @@ pub fn run(
         }
     })?;
     if !status.success() {
-        // A loop device belongs to no namespace, and the run may have ended just as it had attached one.
+        // Loop devices are not namespaced, and the run may have ended just after attaching one.
         let devices =
             system::execute(&mut system::command("losetup --list --output NAME,BACK-FILE")).unwrap_or_default();
         let ours = devices.lines().filter(|line| line.contains(&*work.path().to_string_lossy()));

@@ -1,5 +1,6 @@
-//! Which lines are cut and changed, and by which steps, on either backend: a line works again when the last step that cut it
-//! ends.
+//! Network faults for both backends: tracks which steps have cut or changed each direction of each link.
+//!
+//! Faults can overlap, so a direction is restored only when the last step that cut it ends.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,31 +12,31 @@ use super::format::verbs::Action;
 use super::plan::{OCCURRENCES_MAX, Occurrence, sample_span};
 use crate::sim::rng::SimRng;
 
-/// A step that is under way.
+/// Identifier of an active step.
 pub type FaultId = u64;
-/// The node that sends and the one that receives.
+/// One direction of a link: the indices of the sender and the receiver.
 pub type Direction = (usize, usize);
 
-/// What carries frames or packets.
+/// A simulated or emulated network that faults can be applied to.
 pub trait Network {
-    /// All directions of all links.
+    /// Returns both directions of every link.
     fn directions(&self) -> Vec<Direction>;
-    /// Nothing gets through, or it does again.
+    /// Blocks or unblocks a direction.
     fn set_cut(&mut self, direction: Direction, is_cut: bool);
-    /// Makes a line what a scenario says.
+    /// Sets the network conditions of a direction.
     fn set_conditions(&mut self, direction: Direction, line: LineChange);
 }
 
-/// Lines that a step cuts, or lets work again.
+/// A scheduled cut or restoration of some directions.
 #[derive(Debug)]
 pub struct Switch {
-    /// Time since the step began.
+    /// Time since the start of the step, in milliseconds.
     pub after_ms: u64,
     is_cut: bool,
     directions: Vec<Direction>,
 }
 
-/// What is cut and changed.
+/// The active cuts and changes of network conditions, by step.
 #[derive(Debug, Default)]
 pub struct NetworkFaults {
     cuts: BTreeMap<Direction, BTreeSet<FaultId>>,
@@ -43,7 +44,7 @@ pub struct NetworkFaults {
 }
 
 impl NetworkFaults {
-    /// Gives how many lines were cut that still carried something.
+    /// Applies `switch` on behalf of step `fault_id`, and returns the number of directions that it newly cut.
     pub fn switch(&mut self, network: &mut impl Network, fault_id: FaultId, switch: &Switch) -> u64 {
         let mut count = 0;
         for direction in &switch.directions {
@@ -58,13 +59,13 @@ impl NetworkFaults {
         count
     }
 
-    /// Cuts a node off from everybody.
+    /// Cuts all directions to and from `node`.
     pub fn isolate(&mut self, network: &mut impl Network, fault_id: FaultId, node: usize) {
         let directions = network.directions().into_iter().filter(|(from, to)| [*from, *to].contains(&node)).collect();
         self.switch(network, fault_id, &Switch { after_ms: 0, is_cut: true, directions });
     }
 
-    /// A step changes lines; [`Lines::reshape`] makes it so.
+    /// Records a change of network conditions. It takes effect with [`NetworkFaults::reshape`].
     pub fn change(
         &mut self,
         network: &impl Network,
@@ -77,14 +78,14 @@ impl NetworkFaults {
         self.changes.extend(selected.map(|direction| (fault_id, direction, line)));
     }
 
-    /// A step no longer cuts or changes anything.
+    /// Removes the cuts and changes of step `fault_id`.
     pub fn end(&mut self, network: &mut impl Network, fault_id: FaultId) {
         self.changes.retain(|(other, _, _)| *other != fault_id);
         let directions = self.cuts.keys().copied().collect();
         self.switch(network, fault_id, &Switch { after_ms: 0, is_cut: false, directions });
     }
 
-    /// Makes all lines what file and steps say now.
+    /// Sets the conditions of every direction from the scenario's link rules and the active changes.
     pub fn reshape(&self, network: &mut impl Network, scenario: &Scenario, names: &[String]) {
         for (from, to) in network.directions() {
             let changes = self.changes.iter().filter(|(_, direction, _)| *direction == (from, to));
@@ -93,7 +94,7 @@ impl NetworkFaults {
         }
     }
 
-    /// Nothing is cut or changed any more where this holds.
+    /// Removes all cuts and changes from the directions for which `is_selected` returns `true`.
     pub fn clear(&mut self, network: &mut impl Network, mut is_selected: impl FnMut(usize, usize) -> bool) {
         for (direction, cut_by) in &mut self.cuts {
             if is_selected(direction.0, direction.1) && !std::mem::take(cut_by).is_empty() {
@@ -104,15 +105,16 @@ impl NetworkFaults {
     }
 }
 
-/// What the file says of the line from one node to another: later rules stand over earlier ones, and what none says is as
-/// between neighbours.
+/// Returns the configured conditions of the direction from `from` to `to`.
+///
+/// Later rules override earlier ones. Unset fields default to the `near` profile, except for `cost`.
 #[must_use]
 pub fn configured_conditions(scenario: &Scenario, from: &str, to: &str) -> LineChange {
     let rules = scenario.links.iter().filter(|(links, _)| links.matches(from, to));
     rules.fold(LineChange { cost: None, ..Profile::Near.line() }, |line, (_, change)| change.over(line))
 }
 
-/// When a step about these nodes cuts which lines; `None` if its verb cuts none.
+/// Returns the schedule of cuts for a step that affects `nodes`, or `None` if its verb does not cut links.
 pub fn switches(
     step: &Occurrence,
     nodes: &[usize],
@@ -125,7 +127,7 @@ pub fn switches(
         Switch { after_ms, is_cut, directions }
     };
     let cut = |is_selected: &dyn Fn(usize, usize) -> bool| vec![switch(0, true, is_selected)];
-    // Those that the step does not name stay as they are among themselves and to the rest.
+    // Links that have an end outside `nodes` are unaffected.
     let keep_only = |are_neighbours: &dyn Fn(usize, usize) -> bool| {
         let position = |node| nodes.iter().position(|other| *other == node);
         cut(&|from, to| {
@@ -151,7 +153,7 @@ pub fn switches(
                 .map(|(toggle, at)| switch(at, toggle % 2 == 0, &|from, to| link.matches(&names[from], &names[to])))
                 .collect()
         }
-        // Nodes go one after another in the first half, and come back in another order in the second.
+        // Nodes are disconnected one by one in the first half, and reconnected in a different order in the second half.
         Action::Swizzle { .. } => {
             let (mut order, mut all) = (nodes.to_vec(), Vec::new());
             for (is_cut, begin) in [(true, 0), (false, duration_ms / 2)] {
@@ -166,7 +168,7 @@ pub fn switches(
     })
 }
 
-/// The largest part of these nodes that is linked among itself.
+/// Returns the largest connected component of the subgraph induced by `nodes`.
 pub fn largest_component(network: &impl Network, nodes: &[usize]) -> Vec<usize> {
     let directions = network.directions();
     let part_of = |start: &usize| {

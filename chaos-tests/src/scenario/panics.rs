@@ -1,20 +1,20 @@
-//! Panics of a run: caught with their place, so that the core's are told from the harness's own.
+//! Panic capture with source locations, which distinguish panics of the node core from panics of the harness.
 
 use std::any::Any;
 use std::cell::RefCell;
 use std::sync::Once;
 
-/// A panic that was caught.
+/// A captured panic.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct CaughtPanic {
-    /// File and line.
+    /// Source file and line.
     pub location: String,
-    /// What it said.
+    /// The panic message.
     pub message: String,
 }
 
 impl CaughtPanic {
-    /// Whether it came from the code that runs in a node, not from the simulator around it.
+    /// Returns whether the panic originated in node code rather than in this crate.
     #[must_use]
     pub(super) fn is_in_core(&self) -> bool {
         !self.location.contains("chaos-tests/") && !self.location.starts_with("src/")
@@ -26,10 +26,11 @@ thread_local! {
     static IS_CAPTURING: RefCell<bool> = const { RefCell::new(false) };
 }
 
-/// Runs something that catches its panics; a panic is not printed, its place is kept.
+/// Runs `work`, which must catch its own panics, and records the location of a panic instead of printing it.
 ///
 /// # Errors
-/// The panic that it caught.
+///
+/// Returns the panic that `work` caught.
 pub(super) fn capture<T>(work: impl FnOnce() -> Result<T, Box<dyn Any + Send>>) -> Result<T, CaughtPanic> {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {

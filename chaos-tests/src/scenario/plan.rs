@@ -1,6 +1,6 @@
-//! What a scenario and a seed come to: every range drawn, every choice made, in the order of time.
+//! Expansion of a scenario and a seed into a concrete schedule, with all ranges and random choices resolved.
 //!
-//! Each step draws from a stream that its own text names, so that leaving one out changes no other.
+//! Each step uses a random stream seeded by its own text, so removing one step does not change the others.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,39 +14,39 @@ use crate::scenario::format::{Core, Scenario};
 use crate::scenario::swarm;
 use crate::sim::rng::SimRng;
 
-/// Things that happen in one run.
+/// Maximum number of timed occurrences in a run.
 pub const OCCURRENCES_MAX: usize = 20_000;
 
-/// Everything that will happen.
+/// The concrete schedule of a run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Plan {
-    /// By time.
+    /// Timed occurrences, sorted by time.
     pub timed: Vec<Occurrence>,
-    /// What waits for something to be so.
+    /// Occurrences that are triggered by a condition.
     pub conditional: Vec<(Condition, Occurrence)>,
-    /// Names of nodes that stay broken in the liveness phase.
+    /// Names of the nodes that stay faulty in the liveness phase.
     pub keep_broken: Vec<String>,
 }
 
-/// One thing that happens.
+/// One occurrence of a step.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Occurrence {
-    /// When.
+    /// Start time.
     pub at: Span,
-    /// How long it lasts.
+    /// Duration, if the occurrence ends by itself.
     pub duration: Option<Span>,
-    /// What it is: no choice is left in it.
+    /// The action, with its random choices resolved.
     pub action: Action,
 }
 
 impl Occurrence {
-    /// On one line, for a log.
+    /// Formats the occurrence on one line, for logs.
     #[must_use]
     pub fn brief(&self) -> String {
         self.action.brief() + &self.duration.map(|duration| format!(" for {duration}")).unwrap_or_default()
     }
 
-    /// As a step of a file.
+    /// Converts the occurrence to a step with a fixed time.
     #[must_use]
     pub fn step(&self) -> Step {
         Step {
@@ -57,14 +57,14 @@ impl Occurrence {
     }
 }
 
-/// A time from a range, in whole milliseconds where the range is not finer.
+/// Samples a duration from `range`, rounded down to a whole millisecond but not below the lower bound.
 pub fn sample_span(rng: &mut SimRng, range: Between<Span>) -> Span {
     let sampled = rng.between(range.low.0, range.high.0);
     Span((sampled / 1_000 * 1_000).max(range.low.0))
 }
 
 impl Plan {
-    /// Draws everything that a scenario leaves open.
+    /// Resolves all random choices of `scenario` with `seed`.
     #[must_use]
     pub fn new(scenario: &Scenario, seed: u64) -> Plan {
         let mut resolver = Resolver { scenario, links: links_of(scenario) };
@@ -72,6 +72,7 @@ impl Plan {
         let mut duplicates: BTreeMap<String, u64> = BTreeMap::new();
         for step in &scenario.steps {
             let text = step.to_string();
+            // Number identical steps, so that each has its own random stream.
             let number = duplicates.entry(text.clone()).or_insert(0);
             let mut rng = SimRng::new(seed, &format!("step {number} {text}"));
             *number += 1;
@@ -88,7 +89,7 @@ impl Plan {
         plan
     }
 
-    /// All that may happen.
+    /// Returns the actions of all timed and conditional occurrences.
     pub fn actions(&self) -> impl Iterator<Item = &Action> {
         self.timed
             .iter()
@@ -96,14 +97,14 @@ impl Plan {
             .map(|occurrence| &occurrence.action)
     }
 
-    /// Names of the nodes that steps with this verb are about.
+    /// Returns the names of the nodes that steps with `verb` affect.
     #[must_use]
     pub fn nodes_of(&self, verb: &str) -> BTreeSet<String> {
         let nodes = self.actions().filter(|action| action.row().name == verb).filter_map(Action::nodes);
         nodes.flat_map(|nodes| nodes.names().to_vec()).collect()
     }
 
-    /// The scenario that says exactly this: nothing in it is left to chance.
+    /// Returns a scenario that specifies exactly this plan, without random choices.
     #[must_use]
     pub fn fixed(&self, scenario: &Scenario, seed: u64) -> Scenario {
         let conditional = self
@@ -120,7 +121,7 @@ impl Plan {
     }
 }
 
-/// Pairs of names that are linked.
+/// Returns the linked pairs of nodes, by name.
 #[must_use]
 pub fn links_of(scenario: &Scenario) -> Vec<(String, String)> {
     let names: Vec<&str> = scenario.node_names().collect();
@@ -172,13 +173,13 @@ impl Resolver<'_> {
     fn occurrence(&mut self, rng: &mut SimRng, at: Span, step: &Step) -> Occurrence {
         let duration = step.duration.map(|range| sample_span(rng, range));
         let action = self.action(rng, &step.action);
-        // A whole millisecond is what a run can tell apart.
+        // Runs have a time resolution of one millisecond.
         Occurrence { at: Span(at.0 / 1_000 * 1_000), duration, action }
     }
 
     fn action(&mut self, rng: &mut SimRng, action: &Action) -> Action {
         let mut resolved = action.clone();
-        // Drawn anew at each change.
+        // The period of a flap stays a range, because it is sampled again for each change.
         let is_flap = matches!(action, Action::Flap { .. });
         for argument in resolved.open() {
             match argument {
@@ -196,7 +197,7 @@ impl Resolver<'_> {
         resolved
     }
 
-    /// Whom chance may choose.
+    /// Returns the nodes that a random selector of `action` can choose from.
     fn candidates(&self, action: &Action) -> Vec<String> {
         match action {
             Action::Byz { .. } => self.scenario.mesh.byzantine.clone(),
@@ -222,12 +223,15 @@ impl Resolver<'_> {
         let rest = |names: Option<Vec<String>>| {
             Nodes::Named(names.unwrap_or_else(|| all.iter().filter(|name| !taken.contains(name)).cloned().collect()))
         };
-        // A group that nobody is left for is none.
+        // Drop empty groups.
         resolved.into_iter().map(rest).filter(|group| *group != Nodes::Named(Vec::new())).collect()
     }
 
-    /// Nodes that stay broken: those that the file names, else fewer than half by chance, so that the rest is
-    /// linked, two honest ones of it with each other. Hostile ones are broken anyway.
+    /// Selects the nodes that stay faulty: those that the scenario names, or else a random minority of the honest
+    /// nodes.
+    ///
+    /// A random choice leaves the other nodes connected, including two linked honest nodes. Byzantine nodes always
+    /// count as faulty.
     fn keep_broken(&self, seed: u64) -> Vec<String> {
         let mut rng = SimRng::new(seed, "core");
         let honest: Vec<String> = self
@@ -264,7 +268,7 @@ impl Resolver<'_> {
     }
 }
 
-/// Whether each of these nodes reaches each other over links among themselves.
+/// Returns whether the subgraph induced by `names` is connected. An empty set is not.
 #[must_use]
 pub fn are_connected(names: &[&str], links: &[(String, String)]) -> bool {
     let Some(first) = names.first() else { return false };
@@ -282,7 +286,7 @@ pub fn are_connected(names: &[&str], links: &[(String, String)]) -> bool {
     reached.len() == names.len()
 }
 
-/// The names that a choice comes to.
+/// Resolves the selector `nodes` to names from `candidates`.
 fn choose(rng: &mut SimRng, nodes: &Nodes, candidates: &[String]) -> Vec<String> {
     let some = |rng: &mut SimRng, count: usize| {
         let mut names = candidates.to_vec();
@@ -301,18 +305,18 @@ fn choose(rng: &mut SimRng, nodes: &Nodes, candidates: &[String]) -> Vec<String>
             let count = if most == 0 { 0 } else { rng.between(1, most as u64) };
             some(rng, usize::try_from(count).unwrap_or(0))
         }
-        // Refused by every backend without one, before anything is drawn.
+        // Unreachable in practice: backends without a leader reject this selector during validation.
         Nodes::Leader => some(rng, 1),
     }
 }
 
-/// A share of a time.
+/// Returns the fraction `share` of `span`.
 #[must_use]
 pub fn share_of(span: Span, share: Share) -> Span {
     Span(u64::try_from(u128::from(span.0) * u128::from(share.0) / 1_000_000).unwrap_or(span.0))
 }
 
-/// An offset in whole milliseconds.
+/// Converts an offset to whole milliseconds.
 #[must_use]
 pub fn offset_ms(offset: Offset) -> i64 {
     offset.0 / 1_000

@@ -1,4 +1,4 @@
-//! A run, told to people and to machines.
+//! Reports of a run, as text and as JSON.
 
 use std::fmt::Write as _;
 
@@ -18,14 +18,14 @@ const BAD: Style = AnsiColor::Red.on_default().bold();
 const WARNING: Style = AnsiColor::Yellow.on_default();
 const FAINT: Style = Style::new().dimmed();
 
-/// Columns of a report.
+/// Width of a text report, in columns.
 const WIDTH: usize = 100;
-/// Pieces of evidence that are shown of one invariant.
+/// Maximum number of violations shown per invariant.
 const EVIDENCE_MAX: usize = 3;
-/// Lines of one piece of evidence.
+/// Maximum number of detail lines shown per violation.
 const EVIDENCE_LINES_MAX: usize = 16;
 
-/// The color of a verdict.
+/// Returns the terminal style of a verdict.
 #[must_use]
 pub fn style(verdict: Verdict) -> Style {
     match verdict {
@@ -35,7 +35,7 @@ pub fn style(verdict: Verdict) -> Style {
     }
 }
 
-/// A verdict in capitals, with what kind of failure it is.
+/// Returns the headline of a verdict, including the kind of failure.
 #[must_use]
 pub fn headline(verdict: Verdict) -> &'static str {
     match verdict {
@@ -46,7 +46,7 @@ pub fn headline(verdict: Verdict) -> &'static str {
     }
 }
 
-/// A run on one line.
+/// Formats a run as one line.
 #[must_use]
 pub fn brief(outcome: &Outcome) -> String {
     let color = style(outcome.verdict);
@@ -66,7 +66,7 @@ fn duration_summary(outcome: &Outcome) -> String {
     }
 }
 
-/// A run for people. `wordy` adds what happened.
+/// Formats the text report of a run. If `verbose` is set, it includes the timeline.
 #[must_use]
 pub fn text(outcome: &Outcome, verbose: bool) -> String {
     let mut out = String::new();
@@ -114,14 +114,14 @@ pub fn text(outcome: &Outcome, verbose: bool) -> String {
 
 fn write_evidence(out: &mut String, outcome: &Outcome, id: &str) {
     let of = |violation: &&Violation| violation.invariant == id;
-    // The shortest say most.
+    // Show the shortest evidence first, because it is usually the clearest.
     let mut found: Vec<&Violation> = outcome.violations.iter().filter(of).collect();
     found.sort_by_key(|violation| (violation.message.lines().count(), violation.at_ms));
     for violation in found.iter().take(EVIDENCE_MAX) {
         let at = violation.at_ms as f64 / 1_000.0;
         let mut lines = violation.message.lines();
         let first = with_node_names(lines.next().unwrap_or_default(), &outcome.nodes);
-        // Whole, for it names what to ask `why` for.
+        // Wrap the first line instead of truncating it, because it has the IDs that `sim why` takes.
         for line in wrap_words(&format!("at {at:.3} s: {first}"), WIDTH - 7) {
             let _ = writeln!(out, "       {line}");
         }
@@ -180,7 +180,7 @@ fn write_figures(out: &mut String, outcome: &Outcome) {
     }
 }
 
-/// Where everybody was while the core had to agree.
+/// Describes the role of each node in the liveness phase.
 fn node_roles(outcome: &Outcome) -> String {
     let list = |names: &[String]| if names.is_empty() { "none".to_owned() } else { names.join(", ") };
     let mut text = format!("{}; kept broken: {}", list(&outcome.core), list(&outcome.kept_broken));
@@ -190,7 +190,7 @@ fn node_roles(outcome: &Outcome) -> String {
     text
 }
 
-/// A text in lines that are not too long; all but the first are moved in.
+/// Wraps `text` at word boundaries and indents the continuation lines.
 fn wrap_words(text: &str, width: usize) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();
     for word in text.split(' ') {
@@ -206,7 +206,7 @@ fn wrap_words(text: &str, width: usize) -> Vec<String> {
     lines
 }
 
-/// Items in lines that are not too long.
+/// Joins `items` with commas into lines of at most `width` bytes.
 fn wrap_list(items: &[String], width: usize) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();
     for item in items {
@@ -221,7 +221,7 @@ fn wrap_list(items: &[String], width: usize) -> Vec<String> {
     lines
 }
 
-/// "node 3" with the name that the scenario gave it.
+/// Appends the node's name to every occurrence of `node N` in `text`.
 #[must_use]
 pub fn with_node_names(text: &str, nodes: &[String]) -> String {
     let mut out = String::with_capacity(text.len());
@@ -241,7 +241,7 @@ pub fn with_node_names(text: &str, nodes: &[String]) -> String {
     out
 }
 
-/// A line that fits.
+/// Truncates `line` to `width` characters, ending it with an ellipsis if it was cut.
 fn truncate(line: &str, width: usize) -> String {
     if line.chars().count() <= width {
         return line.to_owned();
@@ -251,7 +251,7 @@ fn truncate(line: &str, width: usize) -> String {
     short
 }
 
-/// The line for machines that `seeds --json` prints of each seed.
+/// Returns the JSON summary that `seeds --json` prints for each seed.
 #[must_use]
 pub fn json_summary(outcome: &Outcome) -> Value {
     json!({
@@ -265,7 +265,7 @@ pub fn json_summary(outcome: &Outcome) -> Value {
     })
 }
 
-/// The whole report for machines. `scenario` is the text that replays it.
+/// Returns the full JSON report. `scenario` is the TOML text that replays the run.
 #[must_use]
 pub fn json_report(outcome: &Outcome, scenario: &str) -> Value {
     let statuses: serde_json::Map<String, Value> = INVARIANTS

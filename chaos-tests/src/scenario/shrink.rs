@@ -1,4 +1,4 @@
-//! The smallest scenario that still fails: steps dropped, times halved, nodes and people left out.
+//! Test-case minimisation by delta debugging: removes steps and nodes, halves times and simplifies the workload.
 
 use std::time::{Duration, Instant};
 
@@ -12,10 +12,10 @@ use crate::scenario::plan::Plan;
 use crate::scenario::simulated::{self, HarnessPanic};
 use crate::scenario::verdict::{Outcome, Verdict};
 
-/// Why nothing was made smaller.
+/// The reason that a scenario could not be minimised.
 #[derive(Debug, thiserror::Error)]
 pub enum ShrinkError {
-    /// There is no failure.
+    /// The scenario does not fail.
     #[error("the run does not fail, so there is nothing to minimise")]
     Passes,
     /// The harness panicked.
@@ -23,15 +23,16 @@ pub enum ShrinkError {
     Harness(#[from] HarnessPanic),
 }
 
-/// What shrinking comes to.
+/// The result of minimisation.
 pub struct Minimised {
-    /// The scenario: nothing in it is left to chance but the world itself.
+    /// The smallest failing scenario found. Its steps normally have no random choices left; the simulated world still
+    /// does.
     pub scenario: Scenario,
-    /// How it fails.
+    /// The outcome of that scenario.
     pub outcome: Outcome,
-    /// Runs that were tried.
+    /// Number of runs performed.
     pub runs: u64,
-    /// Time ran out before everything was tried.
+    /// Whether the time budget expired before the search finished.
     pub timed_out: bool,
 }
 
@@ -45,10 +46,13 @@ struct Search<'f> {
     on_progress: &'f mut dyn FnMut(&Scenario, u64),
 }
 
-/// Looks for the smallest scenario that breaks one of the same invariants. `tell` hears of each smaller one.
+/// Searches for the smallest scenario that violates one of the invariants that `scenario` violates.
+///
+/// Calls `on_progress` with each smaller failing scenario and the number of runs so far. Stops when `budget` expires.
 ///
 /// # Errors
-/// The scenario does not fail, or the harness did.
+///
+/// Fails if the scenario does not fail or if the harness panics.
 pub fn shrink(
     scenario: &Scenario,
     seed: u64,
@@ -57,12 +61,12 @@ pub fn shrink(
 ) -> Result<Minimised, ShrinkError> {
     let deadline = Instant::now() + budget;
     let fixed = Plan::new(scenario, seed).fixed(scenario, seed);
-    // What bites less is as good a failure.
+    // Drop `must_bite`: a failure is just as useful if fewer faults take effect.
     let fixed = Scenario { must_bite: Vec::new(), ..fixed };
     let mut outcome = simulated::run(&fixed, seed)?;
     let mut best = fixed;
     if !fails(&outcome) {
-        // What was drawn in the file's own way may matter.
+        // The failure may depend on the random streams of the original steps, so retry with those.
         best = Scenario { must_bite: Vec::new(), seed, ..scenario.clone() };
         outcome = simulated::run(&best, seed)?;
     }
@@ -85,7 +89,7 @@ impl Search<'_> {
         Instant::now() >= self.deadline
     }
 
-    /// Tries a smaller scenario; keeps it if it fails for the same reason.
+    /// Runs `smaller`, and adopts it if it violates one of the original invariants.
     fn attempt(&mut self, smaller: Scenario) -> bool {
         if self.is_past_deadline() || smaller == self.best || smaller.validate().is_err() {
             return false;
@@ -102,7 +106,7 @@ impl Search<'_> {
         false
     }
 
-    /// Tries everything once; `true` if something became smaller.
+    /// Applies every reduction once. Returns `true` if the scenario shrank and time remains.
     fn round(&mut self) -> bool {
         let before = self.best.clone();
         self.drop_steps();
@@ -114,7 +118,7 @@ impl Search<'_> {
         self.best != before && !self.is_past_deadline()
     }
 
-    /// Drops half of the steps, then a quarter, and so on down to single ones.
+    /// Tries to remove half of the steps, then a quarter, and so on down to single steps.
     fn drop_steps(&mut self) {
         let mut size = self.best.steps.len().div_ceil(2);
         while size > 0 && !self.is_past_deadline() {
@@ -130,7 +134,7 @@ impl Search<'_> {
         }
     }
 
-    /// Ends the run earlier: right after the last step, then at half of its time.
+    /// Shortens the run: first to just after the last step, then by repeated halving.
     fn shorten_run(&mut self) {
         let last = self.best.steps.iter().map(|step| match &step.when {
             When::At(at) => at.high.0,
@@ -163,7 +167,7 @@ impl Search<'_> {
         }
     }
 
-    /// Halves how long steps last, how late nodes restart, and when steps happen.
+    /// Halves the duration, restart delay and start time of each step.
     fn halve_times(&mut self) {
         for index in 0..self.best.steps.len() {
             for halve in [halve_for, halve_restart, halve_at] {
@@ -178,7 +182,7 @@ impl Search<'_> {
         }
     }
 
-    /// Makes mesh, lines and people plainer.
+    /// Tries to simplify the workload, the network conditions, the core and the topology.
     fn simplify(&mut self) {
         let best = &self.best;
         let mut candidates = Vec::new();
@@ -201,7 +205,7 @@ impl Search<'_> {
             candidates.push(Scenario { links, ..best.clone() });
         }
         for candidate in candidates {
-            // Each is made from the scenario before the first of them was taken: the next round combines them.
+            // All candidates derive from the same scenario, so adopt only one. The next round tries the others.
             if self.attempt(candidate) {
                 break;
             }
@@ -209,7 +213,7 @@ impl Search<'_> {
     }
 }
 
-/// Half of a time in whole milliseconds, if it is worth it.
+/// Returns half of `span`, rounded up to a millisecond, or `None` if `span` is 20 ms or less.
 fn half(span: Span) -> Option<Span> {
     (span.0 > 20_000).then(|| Span((span.0 / 2).next_multiple_of(1_000)))
 }
@@ -238,7 +242,7 @@ fn halve_at(step: &Step) -> Option<Step> {
     Some(Step { when: When::At(Between::just(half(at.high)?)), ..step.clone() })
 }
 
-/// The scenario without a node, and without the steps that are about nobody else.
+/// Returns `scenario` without the node `name` and without the steps that depend on it.
 fn without_node(scenario: &Scenario, name: &str) -> Scenario {
     let keep = |names: &[String]| names.iter().filter(|other| *other != name).cloned().collect::<Vec<String>>();
     let mut smaller = scenario.clone();

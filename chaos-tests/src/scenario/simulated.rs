@@ -1,4 +1,4 @@
-//! The simulator as a backend of scenarios.
+//! The `sim` backend, which runs scenarios in the deterministic simulator.
 
 mod charter;
 mod counters;
@@ -30,7 +30,7 @@ pub use steady_state::Traffic;
 pub(crate) use support::counters as check_counters;
 pub use support::{PROCESS_BACKENDS, UNSUPPORTED, check};
 
-/// What no run in the simulator shows.
+/// Aspects that no simulated run covers; listed in every report.
 const LIMITATIONS: [&str; 5] = [
     "real disks, file systems and storage engines: a simulated disk stores whole batches and detects a torn \
          batch at startup",
@@ -40,39 +40,42 @@ const LIMITATIONS: [&str; 5] = [
     "the HTTP API, streams, webhooks and all other code outside the core",
 ];
 
-/// A run that the harness itself did not survive.
+/// A panic in the harness itself, as opposed to the node core.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the harness panicked at {location}: {message}")]
 pub struct HarnessPanic {
-    /// File and line.
+    /// Source file and line.
     pub location: String,
-    /// What it said.
+    /// The panic message.
     pub message: String,
 }
 
-/// Runs a scenario with a seed. The scenario has passed [`check`].
+/// Runs `scenario` with `seed`. The scenario must have passed [`check`].
 ///
 /// # Errors
-/// The harness itself panicked; a panic of the core is a violation.
+///
+/// Fails if the harness panics. A panic in the node core is reported as a violation instead.
 pub fn run(scenario: &Scenario, seed: u64) -> Result<Outcome, HarnessPanic> {
     let plan = Plan::new(scenario, seed);
     let mut simulation = Simulation::new(scenario, plan.clone(), seed);
     execute(&mut simulation, &plan)
 }
 
-/// Runs a scenario and keeps everything that happened, as lines for `diff`.
+/// Runs a scenario and also returns its history as text, for `sim diff`.
 ///
 /// # Errors
-/// As [`run`].
+///
+/// Same as [`run`].
 pub fn run_with_history(scenario: &Scenario, seed: u64) -> Result<(Outcome, String), HarnessPanic> {
     let (simulation, outcome) = run_recorded(scenario, seed)?;
     Ok((outcome, simulation.world.event_log().map(EventLog::lines).unwrap_or_default()))
 }
 
-/// Runs a scenario and keeps everything that happened.
+/// Runs a scenario with history recording enabled, and also returns the final state of the simulation.
 ///
 /// # Errors
-/// As [`run`].
+///
+/// Same as [`run`].
 pub fn run_recorded(scenario: &Scenario, seed: u64) -> Result<(Simulation, Outcome), HarnessPanic> {
     let plan = Plan::new(scenario, seed);
     let mut simulation = Simulation::new(scenario, plan.clone(), seed);
@@ -101,7 +104,7 @@ fn outcome(simulation: &Simulation, convergence: &Convergence, wall_s: f64) -> O
     let mut violations: Vec<Violation> =
         simulation.world.violations.iter().map(|text| parse_violation(text, simulation)).collect();
     violations.extend(simulation.violations.iter().cloned());
-    // A run that ends before its faults do has no better count than that of its end.
+    // If the run ended before its steps did, fall back to the final value of the counter.
     let actual =
         |name: &str| simulation.step_counters.get(name).copied().unwrap_or_else(|| counters::value(simulation, name));
     let effects =
@@ -144,13 +147,13 @@ fn outcome(simulation: &Simulation, convergence: &Convergence, wall_s: f64) -> O
     .evaluate(scenario)
 }
 
-/// A line of the world's own: `<ms> ms: <what> (<invariant>)`.
+/// Parses a violation that the world reported in the form `<ms> ms: <message> (<invariant>)`.
 fn parse_violation(text: &str, simulation: &Simulation) -> Violation {
     let (at_ms, message) = match text.split_once(" ms: ") {
         Some((at, rest)) if at.bytes().all(|byte| byte.is_ascii_digit()) => (at.parse().unwrap_or(0), rest),
         _ => (simulation.world.now_ms(), text),
     };
     let invariant = checks::code_of(message);
-    // What is told or written too early breaks the promise that comes before all acknowledgements.
+    // A violation without an invariant concerns data sent or written too early, which endangers durability (S1).
     Violation::new(invariant.unwrap_or("S1"), at_ms, message)
 }

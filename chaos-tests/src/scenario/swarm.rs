@@ -1,4 +1,4 @@
-//! Faults by chance: what `[swarm]` draws from, and whole scenarios made from nothing but a seed.
+//! Swarm testing: random faults for `[swarm]`, and generation of complete scenarios from a seed.
 
 use crate::scenario::format::line::{LineChange, Profile};
 use crate::scenario::format::mesh::{Mesh, SizeDistribution, Topology, Workload};
@@ -14,13 +14,13 @@ use crate::sim::rng::SimRng;
 
 const MS: u64 = 1_000;
 const SECOND: u64 = 1_000 * MS;
-/// Power cuts in a thousand that tear what is being written.
+/// Probability, in thousandths, that a power loss tears the write in progress.
 const TORN_PERMILLE: u32 = 300;
 
-/// Times in a thousand that rot hits what follows from entries instead of entries.
+/// Probability, in thousandths, that bit rot affects index rows instead of entries.
 const INDEX_ROT_PERMILLE: u32 = 300;
 
-/// All kinds of faults, in the order that seeds draw them in.
+/// All kinds of fault. Their order determines which scenario a seed generates.
 const KINDS: [SwarmKind; 16] = [
     SwarmKind::Partition,
     SwarmKind::OneWay,
@@ -44,7 +44,7 @@ fn spans(low: u64, high: u64) -> Between<Span> {
     Between { low: Span(low), high: Span(high) }
 }
 
-/// The steps that a swarm comes to.
+/// Generates the steps of a swarm.
 #[must_use]
 pub fn steps(swarm: &Swarm, scenario: &Scenario, rng: &mut SimRng) -> Vec<Step> {
     let quiet = share_of(scenario.duration, swarm.quiet);
@@ -69,7 +69,7 @@ fn step(at: Span, duration: Option<Between<Span>>, action: Action) -> Step {
     Step { when: When::At(Between::just(at)), duration, action }
 }
 
-/// One fault of a kind; some need more than one step.
+/// Generates one random fault of `kind`, which may consist of several steps.
 fn fault(kind: SwarmKind, at: Span, scenario: &Scenario, rng: &mut SimRng) -> Vec<Step> {
     let node = Nodes::Random(1);
     let restart_after = Some(spans(100 * MS, 8 * SECOND));
@@ -94,7 +94,8 @@ fn fault(kind: SwarmKind, at: Span, scenario: &Scenario, rng: &mut SimRng) -> Ve
         SwarmKind::Pause => (Some(spans(100 * MS, 6 * SECOND)), Action::Pause { node }),
         SwarmKind::Power => {
             let node = if rng.permille(150) { Nodes::All } else { node };
-            // Drawn apart, so that everything else that a seed draws stays as it is.
+            // Use a separate random stream, so that this choice does not change the rest of the scenario for existing
+            // seeds.
             let tears = SimRng::new(scenario.seed, &format!("torn at {at}")).permille(TORN_PERMILLE);
             (None, Action::PowerLoss { keep: tears.then_some(Unsynced::Torn), node, restart_after })
         }
@@ -120,7 +121,7 @@ fn fault(kind: SwarmKind, at: Span, scenario: &Scenario, rng: &mut SimRng) -> Ve
             let is_index = SimRng::new(scenario.seed, &format!("rot at {at}")).permille(INDEX_ROT_PERMILLE);
             (None, Action::Bitflip { count, node, rows: is_index.then_some(Rows::Index) })
         }
-        // Once in a run: a federation loses no more members than it must.
+        // Generated only once per run, so that the federation does not run out of members.
         SwarmKind::Revoke => {
             let hostile = rng.pick(&scenario.mesh.byzantine).cloned().filter(|_| rng.permille(700));
             (None, Action::Revoke { key: hostile.map_or(node, |name| Nodes::one(&name)) })
@@ -145,22 +146,23 @@ fn random_partition(rng: &mut SimRng) -> Action {
     }
 }
 
-/// A store is copied, and the copy comes back later on the same node.
+/// Generates a snapshot of a random node's store at `at` and its restoration at `back`.
 fn rollback(at: Span, back: Span, scenario: &Scenario, rng: &mut SimRng) -> Vec<Step> {
     let names: Vec<&str> = scenario.node_names().collect();
     let Some(node) = rng.pick(&names).map(|name| Nodes::one(name)) else { return Vec::new() };
     if back >= scenario.duration {
         return Vec::new();
     }
-    // One copy for each moment: several of them may be under way.
+    // Label the snapshot with its time, because several rollbacks can overlap.
     let name = Some(Label(format!("copy-{}", at.ms())));
     let copy = Action::SnapshotDisk { name: name.clone(), node: node.clone() };
     let restore = Action::RestoreDisk { name, node, restart_after: Some(spans(100 * MS, 3 * SECOND)) };
     vec![step(at, None, copy), step(back, None, restore)]
 }
 
-/// A whole scenario from a seed: its mesh, its lines, what people do and what goes wrong. Kinds of faults are left
-/// out at random, since the absence of one often lets another bite.
+/// Generates a complete scenario from `seed`: the mesh, the network conditions, the workload and the faults.
+///
+/// Each kind of fault is omitted at random, because the absence of one fault often lets another take effect.
 #[must_use]
 pub fn scenario(seed: u64) -> Scenario {
     let mut rng = SimRng::new(seed, "scenario");
@@ -173,7 +175,7 @@ pub fn scenario(seed: u64) -> Scenario {
     if kinds.is_empty() {
         kinds.extend(rng.pick(&regular_kinds));
     }
-    // A hostile member that all others are linked through can keep anything from them.
+    // Require a full mesh: a Byzantine node that is the only path between others could withhold anything.
     let hostile = kinds.contains(&SwarmKind::Byz) && count >= 4 && topology == Topology::Full;
     if !hostile {
         kinds.retain(|kind| *kind != SwarmKind::Byz);
@@ -185,7 +187,7 @@ pub fn scenario(seed: u64) -> Scenario {
     let duration = Span(rng.between(15, 40) * SECOND);
     let paces = [2, 5, 10];
     let alerts = Pace { count: rng.pick(&paces).copied().unwrap_or(5), per_us: SECOND };
-    // Who loses its key must not be the only one that links others.
+    // Require a full mesh: the revoked node must not be the only path between others.
     let revokes = topology == Topology::Full && count >= 3;
     let mut generated = Scenario {
         schema: SCHEMA,

@@ -1,4 +1,4 @@
-//! When faults lasted and how long things took, on either backend: for expectations and for the pictures of a report.
+//! Fault intervals and latency samples of a run on either backend, used for `[expect]` and for the report's charts.
 
 use serde::{Deserialize, Serialize};
 
@@ -6,30 +6,30 @@ use super::format::quantity::Span;
 use super::format::verbs::{Action, Lasting};
 use super::plan::Occurrence;
 
-/// Something that began and took a time.
+/// A latency sample.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sample {
-    /// Microseconds since the run began.
+    /// Start time, in microseconds since the start of the run.
     pub at_us: u64,
-    /// Microseconds that it took.
+    /// Latency in microseconds.
     pub latency_us: u64,
 }
 
-/// A step on the timeline.
+/// The interval of a step on the timeline.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StepInterval {
-    /// Its verb and arguments.
+    /// The verb and its arguments.
     pub description: String,
-    /// When it began.
+    /// Start time in milliseconds.
     pub from_ms: u64,
-    /// When it ended; `None` if it lasts until a heal.
+    /// End time in milliseconds, or `None` if the step lasts until a heal.
     pub to_ms: Option<u64>,
-    /// Whether something is healed at its end.
+    /// Whether the end of the interval heals a fault.
     pub heals: bool,
 }
 
 impl StepInterval {
-    /// That of a step that begins now.
+    /// Creates the interval of a step that starts at `now_ms`.
     #[must_use]
     pub fn of(step: &Occurrence, now_ms: u64) -> StepInterval {
         let duration_ms = step.duration.or(step.action.restart_after()).map(Span::ms);
@@ -42,19 +42,21 @@ impl StepInterval {
     }
 }
 
-/// The times of one run.
+/// The timing data of a run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Timings {
-    /// Its steps.
+    /// Intervals of the steps.
     pub steps: Vec<StepInterval>,
-    /// From writes to their answers.
+    /// Latencies from writes to their responses.
     pub writes: Vec<Sample>,
-    /// From the writes of the run's `duration` until each other node first had them.
+    /// Latencies from each write within the scenario's `duration` to its first arrival at each other node.
     pub deliveries: Vec<Sample>,
 }
 
 impl Timings {
-    /// What was missing when a step last healed something, from then until it came; `None` if no step did.
+    /// Returns the deliveries that were outstanding at the last heal by a step, with latencies measured from that heal.
+    ///
+    /// Returns `None` if no step healed anything.
     #[must_use]
     pub fn after_own_heal(&self) -> Option<Vec<Sample>> {
         let at_us = self.steps.iter().filter(|band| band.heals).filter_map(|band| band.to_ms).max()? * 1_000;
@@ -68,7 +70,7 @@ impl Timings {
         )
     }
 
-    /// Each kind of time with its name in reports.
+    /// Returns the name and the p50, p99 and maximum of each kind of latency.
     #[must_use]
     pub fn summary(&self) -> [(&'static str, Option<[Span; 3]>); 3] {
         let healed = self.after_own_heal().map(|late| percentiles(&late).unwrap_or_default());
@@ -76,7 +78,7 @@ impl Timings {
     }
 }
 
-/// The times within which half, 99 of 100, and all were done.
+/// Returns the p50, p99 and maximum latency, or `None` if there are no samples.
 fn percentiles(samples: &[Sample]) -> Option<[Span; 3]> {
     let mut times = Vec::from_iter(samples.iter().map(|sample| sample.latency_us));
     times.sort_unstable();

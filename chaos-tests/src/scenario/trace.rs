@@ -1,4 +1,4 @@
-//! Replaying when real alerts were issued, updated and answered.
+//! Replay of a trace that records when real alerts were issued, updated and responded to.
 
 use serde::Deserialize;
 use vatra_model::WallMs;
@@ -6,10 +6,10 @@ use vatra_model::WallMs;
 use super::format::Scenario;
 use super::format::error::FileError;
 
-/// Text of an alert, however long the real one was.
+/// Maximum text size of a replayed alert, in bytes.
 const BYTES_MAX: usize = 16 * 1024;
 
-/// One line of a file. Without a country it is the issue of an alert, or a later update.
+/// One line of a trace file. A line without a country (`cc`) is the issue of an alert or a later update.
 #[derive(Deserialize)]
 struct Line {
     t: WallMs,
@@ -19,25 +19,26 @@ struct Line {
     bytes: usize,
 }
 
-/// One write.
+/// One write of a trace.
 #[derive(Clone, Copy, Debug)]
 pub struct Event {
-    /// Time since the run began.
+    /// Time since the start of the run, in milliseconds.
     pub at_ms: u64,
-    /// Who writes, as a place in `mesh.nodes`: owners take turns, and countries are dealt out among the nodes.
+    /// Index of the writer in `mesh.nodes`. Owners and responding countries are assigned to nodes round-robin.
     pub node: usize,
-    /// The alert's number.
+    /// Number of the alert.
     pub alert: usize,
-    /// Whether it is new. Else its owner updates it, or another answers.
+    /// Whether the write publishes the alert. Otherwise it is an update by the owner or a response by another member.
     pub is_issue: bool,
-    /// Size of its text.
+    /// Size of the text in bytes.
     pub bytes: usize,
 }
 
-/// What the trace of a scenario comes to.
+/// Loads the trace of `scenario` and scales its times. Returns no events if the scenario has no trace.
 ///
 /// # Errors
-/// The file cannot be read, or a line is no event.
+///
+/// Fails if the file cannot be read or contains an invalid line.
 pub fn events(scenario: &Scenario) -> Result<Vec<Event>, FileError> {
     let Some(trace) = &scenario.workload.trace else { return Ok(Vec::new()) };
     let invalid = |message: String| FileError::at("workload.trace.file", format!("{}: {message}", trace.file));

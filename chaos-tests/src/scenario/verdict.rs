@@ -1,4 +1,4 @@
-//! What a run comes to.
+//! The outcome of a run: invariants, violations and the verdict.
 
 use std::collections::BTreeMap;
 
@@ -10,48 +10,48 @@ use super::format::{Backend, Scenario};
 use super::timings::Timings;
 use crate::scenario::simulated::Traffic;
 
-/// A promise that was broken.
+/// A violation of an invariant.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Violation {
-    /// Which: `S1`, `L2`, ...
+    /// ID of the invariant, such as `S1` or `L2`.
     pub invariant: String,
-    /// When, in milliseconds since the start.
+    /// Time of detection, in milliseconds since the start of the run.
     pub at_ms: u64,
-    /// How it shows.
+    /// Description of the evidence.
     pub message: String,
 }
 
 impl Violation {
-    /// A broken promise.
+    /// Creates a violation of `invariant`.
     #[must_use]
     pub fn new(invariant: &str, at_ms: u64, message: impl Into<String>) -> Violation {
         Violation { invariant: invariant.to_owned(), at_ms, message: message.into() }
     }
 
-    /// Whether it is one of progress and not of safety.
+    /// Returns whether this violates a liveness property rather than a safety property.
     #[must_use]
     pub fn is_liveness(&self) -> bool {
         self.invariant.starts_with('L')
     }
 }
 
-/// What a run comes to, worst first.
+/// The verdict of a run, ordered from worst to best.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Verdict {
-    /// A safety invariant was broken.
+    /// A safety invariant was violated.
     Safety,
-    /// The mesh did not come together.
+    /// A liveness invariant was violated; for example, the mesh did not converge.
     Liveness,
-    /// The faults did not bite: the run shows nothing.
+    /// The faults did not take effect, so the run is inconclusive.
     Void,
-    /// Everything held.
+    /// All checks passed.
     #[default]
     Pass,
 }
 
 impl Verdict {
-    /// The exit code.
+    /// Returns the process exit code of the verdict.
     #[must_use]
     pub fn exit_code(self) -> u8 {
         match self {
@@ -62,7 +62,7 @@ impl Verdict {
         }
     }
 
-    /// The word of the report for machines.
+    /// Returns the name of the verdict in JSON reports.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -73,24 +73,24 @@ impl Verdict {
     }
 }
 
-/// The exit code when the harness itself failed: a bad file, an unknown key, a panic of its own.
+/// Exit code for a failure of the harness itself, such as an invalid file, an unknown key or a panic.
 pub const HARNESS_EXIT_CODE: u8 = 4;
 
-/// One counter that had to reach something.
+/// The result of one `[must_bite]` condition, which shows whether the faults took effect.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EffectCheck {
-    /// The counter.
+    /// Name of the counter.
     pub counter: String,
-    /// What it had to be.
+    /// The required comparison, as text.
     pub wanted: String,
-    /// What it was.
+    /// The actual value.
     pub was: u64,
-    /// Whether it was that.
+    /// Whether the value satisfies the comparison.
     pub holds: bool,
 }
 
 impl EffectCheck {
-    /// What a counter was, against what it had to be.
+    /// Compares the `actual` value of `counter` with `expected`.
     #[must_use]
     pub fn new(counter: &str, expected: &Comparison<u64>, actual: u64) -> EffectCheck {
         EffectCheck {
@@ -102,72 +102,73 @@ impl EffectCheck {
     }
 }
 
-/// One run, as reports tell it.
+/// The complete result of a run.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Outcome {
-    /// What ran it.
+    /// The backend that ran the scenario.
     pub backend: Backend,
-    /// What it says nothing of.
+    /// Aspects that the run does not cover.
     pub limitations: Vec<String>,
-    /// The scenario's name.
+    /// Name of the scenario.
     pub scenario: String,
-    /// The file, if it came from one.
+    /// Name of the scenario file, if any.
     pub file: Option<String>,
-    /// The seed.
+    /// Seed of the run.
     pub seed: u64,
-    /// What it comes to.
+    /// The overall verdict.
     pub verdict: Verdict,
-    /// Hash of everything that happened.
+    /// Hash of the run's history.
     pub history_hash: String,
-    /// Seconds that passed in the run.
+    /// Duration on the run's own clock, in seconds.
     pub simulated_s: f64,
-    /// Seconds that it took.
+    /// Wall-clock duration, in seconds.
     pub wall_s: f64,
-    /// Broken promises.
+    /// Violations of invariants and expectations.
     pub violations: Vec<Violation>,
-    /// What had to bite.
+    /// Results of the `[must_bite]` conditions.
     pub effects: Vec<EffectCheck>,
-    /// What was counted, without what is zero.
+    /// Final values of the non-zero counters.
     pub counters: BTreeMap<String, u64>,
-    /// Nodes, by the index that violations name them by.
+    /// Node names, by the indices that violations use.
     pub nodes: Vec<String>,
-    /// The core of the liveness phase.
+    /// Nodes in the core of the liveness phase.
     pub core: Vec<String>,
-    /// Nodes that stayed broken in it.
+    /// Nodes that stayed faulty in the liveness phase.
     pub kept_broken: Vec<String>,
-    /// All others, by what they were: "hostile", "unlinked" with the core, or "no members" any more or yet.
+    /// All other nodes, by reason: `hostile`, `unlinked` (not connected to the core) or `no members` (not a member at
+    /// the time).
     pub outside: BTreeMap<String, Vec<String>>,
-    /// Milliseconds from the heal until the core agreed.
+    /// Time from the heal until the core converged, in milliseconds.
     pub core_converged_ms: Option<u64>,
-    /// Milliseconds from the last heal until everybody agreed.
+    /// Time from the final heal until all nodes converged, in milliseconds.
     pub all_converged_ms: Option<u64>,
-    /// What the mesh sent when it was healthy again, if that could be judged.
+    /// Traffic of the healed mesh, if it could be measured.
     pub traffic: Option<Traffic>,
-    /// Invariants that this run could not try, and why.
+    /// Invariants that the run did not exercise, each with the reason.
     pub untested: BTreeMap<String, String>,
-    /// Copies of entries that came over links, for each that somebody got.
+    /// Number of entry copies received over links per delivery.
     pub copies_per_delivery: f64,
-    /// How long things took.
+    /// Fault intervals and latency samples.
     pub timings: Timings,
-    /// What happened, for people.
+    /// Human-readable log of the run.
     pub timeline: Vec<String>,
-    /// The line that replays it.
+    /// Command line that reproduces the run.
     pub reproduce: String,
 }
 
-/// What is said of an invariant.
+/// The result of one invariant in a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum InvariantStatus {
-    /// It held.
+    /// The invariant held.
     Pass,
-    /// It was broken.
+    /// The invariant was violated.
     Fail,
-    /// Nothing in this run could have shown it broken.
+    /// The run could not have detected a violation.
     NotTested,
 }
 
 impl InvariantStatus {
-    /// Its word.
+    /// Returns the name of the status in reports.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -179,7 +180,7 @@ impl InvariantStatus {
 }
 
 impl Outcome {
-    /// What is said of an invariant.
+    /// Returns the status of `invariant` in this run.
     #[must_use]
     pub fn status(&self, invariant: &Invariant) -> InvariantStatus {
         if self.violations.iter().any(|violation| violation.invariant == invariant.id) {
@@ -191,7 +192,7 @@ impl Outcome {
         InvariantStatus::Pass
     }
 
-    /// With the expectations of the file that were not met, and the verdict.
+    /// Checks the `[expect]` table of `scenario`, adds any violations, and computes the verdict.
     #[must_use]
     pub fn evaluate(mut self, scenario: &Scenario) -> Outcome {
         let (expect, now) = (&scenario.expect, (self.simulated_s * 1_000.0).round() as u64);
@@ -226,7 +227,7 @@ impl Outcome {
                         format!("{metric} was {actual}; expected {expected}"),
                     ));
                 }
-                // What was not measured has not been met.
+                // An expectation without samples makes the run void instead of passing.
                 (Some(_), None) => {
                     self.effects.push(EffectCheck {
                         counter: format!("samples of \"{metric}\""),
@@ -254,14 +255,14 @@ impl Outcome {
     }
 }
 
-/// An invariant, and what in the simulator can show that it is broken.
+/// A safety, liveness, resource or operational property, and how the simulator checks it.
 #[derive(Clone, Copy, Debug)]
 pub struct Invariant {
-    /// Its id.
+    /// ID of the invariant, such as `S1`.
     pub id: &'static str,
-    /// What it promises, in words.
+    /// Statement of the property.
     pub statement: &'static str,
-    /// What would show it broken; empty if nothing would.
+    /// Description of the simulator's check; empty if the simulator does not check the invariant.
     pub checked_by: &'static str,
 }
 
@@ -269,7 +270,7 @@ const fn invariant(id: &'static str, statement: &'static str, checked_by: &'stat
     Invariant { id, statement, checked_by }
 }
 
-/// All of them.
+/// All invariants, as listed in `docs/concepts/guarantees.md`.
 pub const INVARIANTS: &[Invariant] = &[
     invariant(
         "S1",

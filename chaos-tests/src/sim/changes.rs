@@ -1,4 +1,4 @@
-//! Changes as nodes read them: decoded, and shown if they are creates.
+//! Decoding of an entry's changes for the oracle, with a precomputed view for each create.
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use vatra_model::view::{Digest, View};
 use vatra_model::{Change, ChangeId, CheckedEntry, Hlc, MemberCode, NodeKey, RecordId};
 use vatra_record::{AuthoredChange, view_of_create};
 
-/// A change of a record that this version can read.
+/// A record change in a format that this version understands.
 #[derive(PartialEq)]
 pub(crate) struct DecodedChange {
     pub(crate) id: ChangeId,
@@ -16,7 +16,7 @@ pub(crate) struct DecodedChange {
     pub(crate) origin: NodeKey,
     pub(crate) hlc: Hlc,
     pub(crate) change: Change,
-    /// For a create that can be shown as it is: how it looks, and what that adds to the digest.
+    /// For a create that is visible on its own: its view, and that view's contribution to the digest.
     pub(crate) unedited: Option<(View, [u8; 32])>,
 }
 
@@ -27,7 +27,7 @@ impl DecodedChange {
     }
 }
 
-/// The changes of an entry whose log is this origin's, as far as they can be read.
+/// Decodes the changes of an entry from the log of `origin`. Skips erased, undecodable and non-record changes.
 pub(crate) fn decode(entry: &CheckedEntry, author: MemberCode, origin: NodeKey) -> Vec<Arc<DecodedChange>> {
     let hlc = entry.header().hlc;
     let read = |(id, _, bytes): (ChangeId, u16, Option<&[u8]>)| {

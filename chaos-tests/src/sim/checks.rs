@@ -1,5 +1,7 @@
-//! Invariants, one in each file, named by their codes. Those of a step or a second are checked while a world runs;
-//! [`all`] checks what needs a look at everything, whenever it is asked.
+//! Invariant checkers, one per module, named after their codes in `docs/concepts/guarantees.md`.
+//!
+//! Cheap checkers run during the simulation, at each step or once per virtual second. [`all`] runs on demand, and
+//! covers the invariants that need a scan of the whole world.
 
 pub mod p2_durability;
 
@@ -32,19 +34,19 @@ mod stored;
 
 use crate::sim::world::World;
 
-/// Codes of all invariants, as violations name them in parentheses.
+/// Codes of all checked invariants. A violation message contains its code in parentheses.
 pub const CODES: &[&str] = &[
     "S1", "S2", "S3", "S4", "S5", "S6", "S7", "S8", "S9", "S11", "S12", "L1", "L2", "L3", "L4", "R1", "R2", "R3", "R4",
     "O1", "O4", "P2",
 ];
 
-/// The code of the invariant that a violation is of.
+/// Returns the invariant code in a violation message, if there is one.
 #[must_use]
 pub fn code_of(violation: &str) -> Option<&'static str> {
     CODES.iter().copied().find(|code| violation.contains(&format!("({code})")))
 }
 
-/// Everything that must hold at any time.
+/// Checks the safety invariants, which must hold at all times, and returns the violations.
 #[must_use]
 pub fn all(world: &World) -> Vec<String> {
     let mut violations = Vec::new();

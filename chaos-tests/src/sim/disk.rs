@@ -1,8 +1,8 @@
-//! A disk that a crash may take something from. It outlives its node, which has its store on it.
+//! Simulated disk that loses unsynced writes in a crash. It holds a node's store and survives the node's restarts.
 //!
-//! The engine of a store writes a batch as a whole: it finds a torn one by its checksum when it is opened and goes by
-//! what was durable before. So a batch is never believed in part, and of several that were not synced the first ones
-//! may be there.
+//! The storage engine writes a batch atomically: on opening, it detects a torn batch by its checksum and falls back to
+//! the preceding durable state. A batch is therefore never partly applied. Of several unsynced batches, any prefix may
+//! survive.
 
 pub(crate) mod corruption;
 mod crash;
@@ -20,44 +20,44 @@ use vatra_replica::{Batch, CheckedFork, LogRow};
 use vatra_store::engine::DiskImage;
 use vatra_store::{Fence, MemoryDisk, MemoryFence, ReadOnlyReason, Store};
 
-/// What a store holds at one moment; cheap enough to be copied as a backup.
+/// The logical contents of a store at one instant. Cheap enough to clone for a backup.
 #[derive(Clone, Debug, Default)]
 pub struct Image {
-    /// Entries by place.
+    /// Entries by log and sequence number.
     pub entries: BTreeMap<(LogId, u64), Arc<CheckedEntry>>,
-    /// Entries kept beside their forked logs.
+    /// Strays: entries of forked logs that are stored separately from the log's rows.
     pub strays: BTreeMap<(LogId, u64, EntryHash), Arc<CheckedEntry>>,
-    /// Rows of logs.
+    /// Descriptor and head of each log.
     pub logs: BTreeMap<LogId, LogRow>,
-    /// Whose they are.
+    /// Member and origin node of each log.
     origins: BTreeMap<LogId, (MemberCode, NodeKey)>,
-    /// Forks that were proved.
+    /// Proved forks, by log.
     pub forks: BTreeMap<LogId, CheckedFork>,
-    /// The newest charter.
+    /// The newest charter, encoded.
     pub charter: Option<Vec<u8>>,
-    /// The incarnation of the store; `None` before the first start.
+    /// The incarnation of the store, or `None` before the first start.
     pub incarnation: Option<IncarnationRow>,
-    /// The highest stamp.
+    /// The highest HLC timestamp.
     pub hlc: Hlc,
-    /// The charter that its node goes by, if it revokes any key. Not of the disk: a start sets it anew.
+    /// The node's charter in force, if it revokes any key. Not part of the disk contents: each start sets it again.
     revoking_charter: Option<Arc<Charter>>,
 }
 
-/// Which incarnation of a store this is.
+/// The incarnation of a store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct IncarnationRow {
-    /// Its number.
+    /// Incarnation number.
     pub number: Incarnation,
-    /// When it began.
+    /// Wall-clock time at which the incarnation began.
     pub opened: WallMs,
-    /// Starts in it.
+    /// Number of starts in this incarnation.
     pub boot: u64,
 }
 
-/// A copy of a disk.
+/// A point-in-time copy of a disk.
 #[derive(Clone, Debug, Default)]
 pub struct Backup {
-    /// What it holds, as the checks read it.
+    /// The logical contents, as the checkers read them.
     pub image: Image,
     rows: Option<DiskImage>,
     corrupt: BTreeSet<(LogId, u64)>,
@@ -66,72 +66,74 @@ pub struct Backup {
     fence: MemoryFence,
 }
 
-/// The disk of one node, and the fence beside the store: the rows that its core writes and reads, and what of them is
-/// durable, as the checks read it.
+/// The disk of one node: the store's rows, the fence, and a model of the durable contents for the checkers.
 #[derive(Debug, Default)]
 pub struct Disk {
     rows: MemoryDisk,
     fence: MemoryFence,
     durable: Image,
-    /// The batch of a round that is not synced yet.
+    /// The batch of the current round, written but not yet synced.
     unsynced: Option<Arc<Batch>>,
-    /// Entries whose rows can no longer be read.
+    /// Stored entries whose rows are corrupt, by log and sequence number.
     pub corrupt: BTreeSet<(LogId, u64)>,
-    /// Those of which the store has a row that it cannot read, whether its node holds them to be damaged or to be missing.
+    /// Entries with an unreadable row in the store, whether the node treats them as corrupt or as missing.
     pub unreadable: BTreeSet<(LogId, u64)>,
-    /// Rows that follow from entries may be damaged.
+    /// Whether rows derived from entries may be corrupt.
     pub has_corrupt_index: bool,
-    /// Writes fail.
+    /// Whether the disk is full, so that writes fail.
     pub is_full: bool,
-    /// What is durable in truth, while the disk lies about it.
+    /// The contents that are really durable, while the disk acknowledges syncs without performing them.
     platter: Option<Image>,
-    /// Batches that it has only claimed to have written, the oldest first, and how many commits there were by then.
+    /// Batches that were falsely acknowledged as synced, oldest first, each with the number of unsynced commits at that
+    /// time.
     claimed: Vec<(Arc<Batch>, usize)>,
-    /// A batch of which only a part is on the disk: the engine finds that out when it is opened.
+    /// A partly written batch, which the engine detects when it is next opened.
     torn: Option<Arc<Batch>>,
-    /// The engine believes a batch of which only a part is there: a planted mistake.
+    /// Whether the engine accepts a partly written batch (an injected bug).
     pub(crate) accepts_torn_batches: bool,
 }
 
 impl Disk {
-    /// What is durable.
+    /// Returns the durable contents.
     #[must_use]
     pub fn durable(&self) -> &Image {
         &self.durable
     }
 
-    /// The store and the fence, to be opened by a node that starts. What it commits is lost with the power until
-    /// [`Disk::sync`].
+    /// Opens the store and the fence for a starting node. A power loss discards its commits until [`Disk::sync`] is
+    /// called.
     ///
     /// # Panics
-    /// Never: a disk in memory can be opened.
+    ///
+    /// Never in practice: opening an in-memory disk cannot fail.
     #[must_use]
     pub fn open_store(&self) -> (Store, Fence) {
         self.rows.hold_sync(true);
         (Store::open_memory(&self.rows).expect("an in-memory disk can be opened"), Fence::load_memory(&self.fence))
     }
 
-    /// Whether a write that its node begins now fails.
+    /// Makes subsequent writes fail with `reason`, or succeed again if it is `None`.
     pub fn fail_writes(&self, reason: Option<ReadOnlyReason>) {
         self.rows.set_fault(reason);
     }
 
-    /// Writes that failed so far.
+    /// Returns the number of writes that have failed.
     #[must_use]
     pub fn failed_write_count(&self) -> u64 {
         self.rows.rejected_count()
     }
 
-    /// A round has written a batch.
+    /// Records the unsynced batch that a round has written.
     ///
     /// # Panics
-    /// If another one is still being written: a core writes one in each round.
+    ///
+    /// Panics if the previous batch is still unsynced. A core writes one batch per round.
     pub fn write(&mut self, batch: Arc<Batch>) {
         assert!(self.unsynced.is_none(), "the previous batch is still unsynced");
         self.unsynced = Some(batch);
     }
 
-    /// Everything written becomes durable, or the disk says so.
+    /// Makes all writes durable, or only claims to if the disk is lying. Returns the batch that was unsynced, if any.
     pub fn sync(&mut self) -> Option<Arc<Batch>> {
         let batch = self.unsynced.take();
         if let Some(batch) = &batch {
@@ -144,7 +146,7 @@ impl Disk {
         batch
     }
 
-    /// A batch is durable: its entries can be read, whatever stood in their places.
+    /// Applies a batch to the durable contents. Its entries replace any corrupt rows at their sequence numbers.
     fn make_durable(&mut self, batch: &Batch) {
         self.durable.apply(batch);
         for entry in batch.entries.iter().filter(|entry| !batch.strays.contains(&entry.hash())) {
@@ -154,7 +156,7 @@ impl Disk {
         }
     }
 
-    /// A copy of the disk, as a backup makes it.
+    /// Returns a backup of the disk, including the unsynced batch.
     #[must_use]
     pub fn backup(&self) -> Backup {
         let mut image = self.durable.clone();
@@ -169,7 +171,7 @@ impl Disk {
         }
     }
 
-    /// Puts a backup in the place of the store; the fence stays.
+    /// Replaces the store with a backup and leaves the fence unchanged.
     pub fn restore(&mut self, backup: Backup) {
         match &backup.rows {
             Some(rows) => self.rows.restore(rows),
@@ -180,24 +182,24 @@ impl Disk {
         (self.corrupt, self.unreadable, self.torn) = (backup.corrupt, backup.unreadable, None);
     }
 
-    /// Puts a backup in the place of the store and of the fence: nothing shows that they are old.
+    /// Replaces both the store and the fence with a backup, so that the node cannot detect the rollback.
     pub fn roll_back(&mut self, backup: Backup) {
         self.fence = backup.fence.copy();
         self.restore(backup);
     }
 
-    /// From now on this is what is durable.
+    /// Replaces the durable contents with `image` and discards the unsynced batch.
     fn set_durable(&mut self, image: Image) {
         self.unsynced = None;
         self.durable = image;
     }
 
-    /// The incarnation in which its node runs, as it has noted it.
+    /// Records the incarnation in which the node is running.
     pub fn set_incarnation(&mut self, incarnation: IncarnationRow) {
         self.durable.incarnation = Some(incarnation);
     }
 
-    /// Has the fence tell of the store that is there, whichever that is: a planted mistake.
+    /// Rewrites the fence to match whichever store is on the disk (an injected bug).
     pub(crate) fn ignore_fence(&mut self) {
         if let Some(incarnation) = self.durable.incarnation {
             let mut fence = Fence::load_memory(&self.fence);
@@ -205,7 +207,7 @@ impl Disk {
         }
     }
 
-    /// Whether its node goes by what this charter revokes.
+    /// Returns whether the revocations of `charter` have already been applied to the durable contents.
     #[must_use]
     pub fn has_applied(&self, charter: &Charter) -> bool {
         self.durable
@@ -214,7 +216,7 @@ impl Disk {
             .map_or(!charter.has_revocations(), |applied| applied.state_hash() == charter.state_hash())
     }
 
-    /// Its node goes by this charter from now on.
+    /// Applies the revocations of `charter` to the durable contents.
     pub fn apply_charter(&mut self, charter: &Charter) {
         self.durable.revoking_charter = charter.has_revocations().then(|| Arc::new(charter.clone()));
     }
@@ -255,7 +257,7 @@ impl Image {
         self.hlc = batch.hlc;
     }
 
-    /// What a node that holds this tells others of it.
+    /// Returns the frontier (version vector) that a node with these contents advertises.
     #[must_use]
     pub fn frontier(&self) -> Frontier {
         let advertised = |log: &LogId| {
@@ -266,7 +268,7 @@ impl Image {
         Frontier(heads.filter(|(_, head)| *head != Head::EMPTY).collect())
     }
 
-    /// What of a forked log is told with so much of its trunk.
+    /// Returns the head advertised for a forked log with the given `trunk`, or `None` if the log is not forked.
     #[must_use]
     pub fn forked_head(&self, log: &LogId, trunk: Head) -> Option<Head> {
         let fork = self.fork_below_end(log)?;
@@ -275,30 +277,30 @@ impl Image {
         Some(Head { height: trunk.height, head: fork_head(*log, fork.seq, trunk.head, &strays) })
     }
 
-    /// Where a revocation ends a log, if its key is revoked.
+    /// Returns the end that a revocation sets for `log`, or `None` if its key is not revoked.
     fn end_of(&self, log: &LogId) -> Option<LogEnd> {
         let (member, origin) = self.origins.get(log)?;
         self.revoking_charter.as_ref()?.log_end(*member, origin, log)
     }
 
-    /// Whether an entry may be of its log as far as revocations tell.
+    /// Returns whether an entry is valid as far as revocations are concerned.
     #[must_use]
     pub fn covers(&self, log: &LogId, seq: u64, hash: EntryHash) -> bool {
         self.revoking_charter.is_none() || self.end_of(log).is_none_or(|end| end.covers(Seq(seq), hash))
     }
 
-    /// The fork of a log, unless a revocation ends it before that.
+    /// Returns the fork of `log`, unless a revocation ends the log at or before it.
     fn fork_below_end(&self, log: &LogId) -> Option<&CheckedFork> {
         let end = self.end_of(log).map_or(u64::MAX, |end| end.height());
         self.forks.get(log).filter(|fork| fork.seq < end)
     }
 
-    /// Forks of logs and their places, but those past the end of a log.
+    /// Returns each forked log with the sequence number of its fork, except forks past the end of a revoked log.
     pub fn forked(&self) -> impl Iterator<Item = (LogId, u64)> {
         self.forks.keys().filter_map(|log| Some((*log, self.fork_below_end(log)?.seq)))
     }
 
-    /// Contiguous entries of a log, up to its fork or end.
+    /// Returns the head of the contiguous prefix of `log`, up to its fork or its revoked end.
     #[must_use]
     pub fn trunk(&self, log: &LogId) -> Head {
         let revoked = self.end_of(log);
@@ -316,7 +318,7 @@ impl Image {
             head = Head { height: head.height + 1, head: next.hash() };
         }
         match revoked.and_then(|end| end.last) {
-            // Another one than the named entry stands in the last valid place.
+            // The entry at the last valid sequence number is not the one that the revocation names.
             Some((last, named)) if head.height == last.0 + 1 && head.head != named => {
                 let prev = self.entries.get(&(*log, last.0)).map_or(EntryHash::ZERO, |entry| entry.header().prev);
                 Head { height: last.0, head: prev }
@@ -330,52 +332,52 @@ impl Image {
         self.strays.range(range).map(|(_, entry)| entry)
     }
 
-    /// Entries at and past a fork, wherever they are kept.
+    /// Returns the sequence number and hash of the entries at and past a fork, from both the log's rows and its strays.
     fn stray_keys(&self, log: &LogId, fork_seq: u64) -> impl Iterator<Item = (u64, EntryHash)> {
         let main = self.entries.range((*log, fork_seq)..=(*log, u64::MAX)).map(|(_, entry)| entry);
         main.chain(self.strays_of(log)).map(|entry| (entry.header().seq.0, entry.hash()))
     }
 
-    /// Whose log it is, as its row tells.
+    /// Returns the member and origin node of `log`, according to its descriptor.
     #[must_use]
     pub fn origin(&self, log: &LogId) -> Option<(MemberCode, NodeKey)> {
         self.logs.contains_key(log).then(|| self.origins.get(log).copied())?
     }
 
-    /// Whether a log is held up to a height without a gap.
+    /// Returns whether `log` is stored without a gap up to `height`.
     #[must_use]
     pub fn reaches(&self, log: &LogId, height: u64) -> bool {
         let row = self.logs.get(log).map_or(0, |row| row.head.height);
         (self.forks.is_empty() && row >= height) || self.height(log) >= height
     }
 
-    /// Contiguous entries of a log.
+    /// Returns the number of contiguous entries in the trunk of `log`.
     #[must_use]
     pub fn height(&self, log: &LogId) -> u64 {
         self.trunk(log).height
     }
 
-    /// An entry by place and hash, wherever it is kept.
+    /// Returns the entry with this sequence number and hash, from the log's rows or its strays.
     #[must_use]
     pub fn entry(&self, log: LogId, seq: u64, hash: EntryHash) -> Option<&Arc<CheckedEntry>> {
         let main = self.entries.get(&(log, seq)).filter(|entry| entry.hash() == hash);
         main.or_else(|| self.strays.get(&(log, seq, hash)))
     }
 
-    /// Whether any entry of a place is held, on whatever branch.
+    /// Returns whether any entry with this sequence number is stored, on any branch.
     #[must_use]
     pub fn has_seq(&self, log: &LogId, seq: u64) -> bool {
         let stray_range = (*log, seq, EntryHash::ZERO)..=(*log, seq, EntryHash([0xff; 32]));
         self.hash(*log, seq).is_some() || self.strays.range(stray_range).next().is_some()
     }
 
-    /// The hash of the entry at a place, if it is held.
+    /// Returns the hash of the entry in the log's row at `seq`, if there is one.
     #[must_use]
     pub fn hash(&self, log: LogId, seq: u64) -> Option<EntryHash> {
         self.entries.get(&(log, seq)).map(|entry| entry.hash())
     }
 
-    /// Places and hashes of everything held, in order, but what lies past the end of a log.
+    /// Returns the log, sequence number and hash of every stored entry, except those past the end of a revoked log.
     #[must_use]
     pub fn entry_keys(&self) -> BTreeSet<(LogId, u64, EntryHash)> {
         let main = self.entries.iter().map(|((log, seq), entry)| (*log, *seq, entry.hash()));
@@ -383,25 +385,25 @@ impl Image {
         all.filter(|(log, seq, hash)| self.covers(log, *seq, *hash)).collect()
     }
 
-    /// Everything held.
+    /// Returns all stored entries, including strays.
     #[must_use]
     pub fn all(&self) -> Vec<Arc<CheckedEntry>> {
         self.entries.values().chain(self.strays.values()).cloned().collect()
     }
 
-    /// What lies past the end of a log.
+    /// Returns the entries that lie past the end of a revoked log.
     pub fn past_end(&self) -> impl Iterator<Item = &Arc<CheckedEntry>> {
         let all = self.entries.values().chain(self.strays.values()).filter(|_| self.revoking_charter.is_some());
         all.filter(|entry| !self.covers(&entry.header().log, entry.header().seq.0, entry.hash()))
     }
 
-    /// Whether the entry in a place lies past the end of its log.
+    /// Returns whether the entry stored at `seq` lies past the end of a revoked log.
     #[must_use]
     pub fn is_past_end(&self, log: &LogId, seq: u64) -> bool {
         self.hash(*log, seq).is_some_and(|hash| !self.covers(log, seq, hash))
     }
 
-    /// Whether an entry is at or past the fork place of its log.
+    /// Returns whether `seq` is at or past the fork of `log`.
     #[must_use]
     pub fn is_stray(&self, log: &LogId, seq: u64) -> bool {
         self.forks.get(log).is_some_and(|fork| seq >= fork.seq)

@@ -1,5 +1,7 @@
-//! A simulated mesh for erasing and pruning. [`super::World`] judges nodes by its own copy of all that they ever stored, and
-//! serves peers from it. Here peers get only what a node's store still has.
+//! A second, smaller simulator for erasure and pruning.
+//!
+//! [`super::World`] checks nodes against its own copy of every entry that they ever stored, and serves peers from that
+//! copy. Here, peers are served from the node's real store, so they receive only the data that it still has.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::ControlFlow;
@@ -24,15 +26,15 @@ use super::federation::Federation;
 use super::node::{WALL_START_MS, core_config};
 use super::rng::{self, SimRng};
 
-/// A machine; several may have the same member's key.
+/// A simulated host. Several hosts may share one node key.
 pub struct Host {
-    /// Its place among the federation's sites.
+    /// Index of the host's site in the federation.
     pub site: usize,
-    /// Its store.
+    /// The disk that holds the store.
     pub disk: MemoryDisk,
-    /// What stands beside the store.
+    /// The fence of the store.
     pub fence: MemoryFence,
-    /// Its node.
+    /// The running node.
     pub core: NodeCore,
     inputs: Vec<CoreInput>,
 }
@@ -42,15 +44,15 @@ enum Frame {
     Entries(EntriesFrame),
 }
 
-/// Machines and the links between them.
+/// A set of hosts and the links between them.
 pub struct Mesh {
-    /// Who they are.
+    /// The members and their charter.
     pub federation: Federation,
-    /// At first one for each member, all linked.
+    /// The hosts. Initially there is one per member, and all are connected.
     pub hosts: Vec<Host>,
-    /// Decides delays, and whatever a test draws.
+    /// Random stream for link delays, which tests may also draw from.
     pub rng: SimRng,
-    /// Frames under way in each direction, with their time of arrival.
+    /// Frames in flight in each direction, with their arrival time in milliseconds.
     links: BTreeMap<(usize, usize), VecDeque<(u64, Frame)>>,
     now_ms: u64,
     packer: Packer,
@@ -58,7 +60,7 @@ pub struct Mesh {
 }
 
 impl Mesh {
-    /// A federation that prunes by this rule.
+    /// Creates a fully connected mesh whose charter has the given `retention`, and runs it for two virtual seconds.
     pub fn new(seed: u64, members: usize, retention: Option<Retention>) -> Result<Mesh> {
         let mut federation = Federation::new("forgetful", seed, members);
         federation.next_epoch(|epoch| epoch.retention = retention);
@@ -77,13 +79,13 @@ impl Mesh {
         Ok(mesh)
     }
 
-    /// What all clocks show.
+    /// Returns the virtual time, which all hosts share.
     #[must_use]
     pub fn now(&self) -> Now {
         Now { mono: MonoMs(self.now_ms), wall: WallMs(WALL_START_MS + self.now_ms) }
     }
 
-    /// Starts a machine without links, in the place of one or after the last.
+    /// Starts an unconnected host that replaces host `index`, or is appended if `index` is the number of hosts.
     pub fn start(&mut self, index: usize, site: usize, disk: MemoryDisk, fence: MemoryFence) -> Result<()> {
         self.cut(index);
         let sites = self.federation.sites();
@@ -99,7 +101,7 @@ impl Mesh {
         Ok(())
     }
 
-    /// Kills a machine's node and starts it from what its disk has now.
+    /// Kills the node of a host and restarts it from the current contents of its disk.
     pub fn restart(&mut self, index: usize) -> Result<()> {
         let Host { site, disk, fence, .. } = &self.hosts[index];
         self.start(index, *site, disk.clone(), fence.clone())
@@ -113,7 +115,7 @@ impl Mesh {
         self.links.keys().copied().find(|link| link.0 == from && self.key(link.1) == peer)
     }
 
-    /// Ends all links of a machine, and loses what is on them.
+    /// Closes all links of a host and drops the frames in flight.
     pub fn cut(&mut self, index: usize) {
         for (from, to) in Vec::from_iter(self.links.keys().copied().filter(|link| link.0 == index || link.1 == index)) {
             self.links.remove(&(from, to));
@@ -122,7 +124,7 @@ impl Mesh {
         }
     }
 
-    /// Links two machines, unless either is linked with the other's key.
+    /// Connects two hosts, unless they share a key or either is already connected to a host with the other's key.
     pub fn link(&mut self, a: usize, b: usize) {
         if self.key(a) == self.key(b) || self.linked(a, self.key(b)).or(self.linked(b, self.key(a))).is_some() {
             return;
@@ -134,21 +136,22 @@ impl Mesh {
         }
     }
 
-    /// Links all that can be.
+    /// Connects every pair of hosts that can be connected.
     pub fn heal(&mut self) {
         (0..self.hosts.len()).for_each(|a| (0..a).for_each(|b| self.link(a, b)));
     }
 
-    /// Time passes in which no node does anything.
+    /// Advances virtual time by `ms` without running any node.
     pub fn skip(&mut self, ms: u64) {
         self.now_ms += ms;
     }
 
-    /// Time passes.
+    /// Runs the mesh for `ms` milliseconds of virtual time.
     pub fn run(&mut self, ms: u64) -> Result<()> {
         let end = self.now_ms + ms;
         while self.now_ms < end {
             (0..self.hosts.len()).try_for_each(|index| self.step_host(index))?;
+            // Jump to the next frame arrival or core deadline, but always advance by at least 1 ms.
             let rounds = self.hosts.iter().map(|machine| machine.core.deadline(self.now()).0);
             self.now_ms = self
                 .links
@@ -161,7 +164,7 @@ impl Mesh {
         Ok(())
     }
 
-    /// The operation that publishes a draft.
+    /// Builds the operation that publishes the JSON alert `draft` at host `index`.
     pub fn create(&mut self, index: usize, draft: &Value) -> Result<LocalOp> {
         let draft = AlertDraft::from_json(draft.to_string().as_bytes())?;
         let class = draft.class();
@@ -170,7 +173,7 @@ impl Mesh {
         Ok(LocalOp::Create { create: Box::new(alert), parts, class })
     }
 
-    /// Has a node do operations; gives the records of those that it has acknowledged.
+    /// Submits `ops` to a node, runs until it responds, and returns the records of the acknowledged operations.
     pub fn call(&mut self, index: usize, ops: Vec<LocalOp>) -> Result<Vec<RecordId>> {
         self.hosts[index].inputs.push(CoreInput::Call {
             call: self.now_ms,
@@ -262,7 +265,8 @@ impl Mesh {
                 request
             }
         };
-        // Small frames, so that a statement and what it excuses often come apart.
+        // Use small frames, so that an erasure or pruning statement often arrives separately from the entries that it
+        // covers.
         entries.chunks(3).for_each(|entries| self.send_entries(index, peer, Some(request), entries));
         self.send(index, peer, Frame::Control(Box::new(Message::Done { request, more: false })));
         Ok(())
@@ -290,7 +294,7 @@ impl Mesh {
 }
 
 impl Host {
-    /// Shows key and value of every row of its store.
+    /// Calls `each` with the key space, key and value of every row in the store.
     pub fn rows(&self, mut each: impl FnMut(Space, &[u8], &[u8])) -> Result<()> {
         let copy = MemoryDisk::new();
         copy.restore(&self.disk.image());

@@ -1,51 +1,53 @@
-//! Everything that happened in one run, kept for people who ask where two runs part, or how an entry got somewhere.
+//! Event log of one run, used to find where two runs diverge or how an entry reached a node.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use vatra_model::EntryHash;
 
-/// Events that are kept.
+/// Maximum number of events that are recorded.
 const EVENTS_MAX: usize = 5_000_000;
 
-/// What happened.
+/// The recorded history of a run.
 #[derive(Clone, Debug, Default)]
 pub struct EventLog {
-    /// In order.
+    /// Events in chronological order.
     pub events: Vec<LoggedEvent>,
-    /// The first coming of each entry to each node.
+    /// The first arrival of each entry at each node.
     pub arrivals: BTreeMap<(usize, EntryHash), Arrival>,
-    /// When each entry became durable at each node.
+    /// The time at which each entry became durable at each node, in microseconds.
     pub durable: BTreeMap<(usize, EntryHash), u64>,
 }
 
-/// One event.
+/// One recorded event.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LoggedEvent {
-    /// Microseconds since the start.
+    /// Virtual time, in microseconds since the start.
     pub at: u64,
-    /// The node.
+    /// Index of the node.
     pub node: usize,
-    /// What, in words.
+    /// Description of the event.
     pub description: String,
 }
 
-/// How an entry came.
+/// The arrival of an entry at a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Arrival {
-    /// Microseconds since the start.
+    /// Virtual time, in microseconds since the start.
     pub at: u64,
-    /// The node that sent it.
+    /// Index of the sending node.
     pub from: usize,
-    /// It was asked for.
+    /// Whether the entry arrived in a response rather than a push.
     pub is_response: bool,
 }
 
 impl EventLog {
-    /// Adds what happened: a word, the hash of an entry that became durable, or nothing but the size of a frame.
+    /// Records an event. `payload` is a label, or the 32-byte hash of an entry that became durable.
+    ///
+    /// An empty `payload` annotates the previous event: `at` is then the size of its frame and `node` is its lane.
     pub fn record(&mut self, at: u64, node: usize, payload: &[u8]) {
         if payload.is_empty() {
-            // The size of the frame that was noted just before, and its lane.
+            // Append the size and lane of the frame that was recorded last.
             if let Some(event) = self.events.last_mut() {
                 let _ = write!(event.description, " of {at} bytes in lane {node}");
             }
@@ -59,7 +61,7 @@ impl EventLog {
         }
     }
 
-    /// Entries came to a node.
+    /// Records that the entries with these `hashes` arrived at node `to`.
     pub fn record_arrivals(
         &mut self,
         at: u64,
@@ -73,7 +75,7 @@ impl EventLog {
         }
     }
 
-    /// The events as lines of text, one each.
+    /// Formats the events as text, one per line.
     #[must_use]
     pub fn lines(&self) -> String {
         let mut text = String::new();

@@ -1,4 +1,4 @@
-//! Members, their roots, their nodes and the charter of a simulated federation.
+//! Simulated federation: members, root keys, nodes and charter, all derived from the seed.
 
 use vatra_model::certificate::{NodeCertificate, SignedCertificate};
 use vatra_model::charter::{Charter, CharterEpoch, CharterMember, MemberRole, OwnRevocation, Revocation, SignedEpoch};
@@ -7,7 +7,7 @@ use vatra_seal::{SealingKeys, public_key};
 
 use crate::sim::rng;
 
-/// A federation with one node for each member.
+/// A federation with one node per member.
 #[derive(Debug)]
 pub struct Federation {
     name: String,
@@ -16,31 +16,31 @@ pub struct Federation {
     sites: Vec<Site>,
 }
 
-/// One member's node.
+/// The identity and configuration of one member's node.
 #[derive(Clone, Debug)]
 pub struct Site {
-    /// Seed of the node's secret key.
+    /// Seed from which the node's secret key is derived.
     pub secret: [u8; 32],
-    /// The node.
+    /// Public key of the node.
     pub key: NodeKey,
-    /// Its member.
+    /// The member that runs the node.
     pub member: MemberCode,
-    /// Its certificate.
+    /// The node certificate, signed with the member's root key.
     pub certificate: SignedCertificate,
-    /// The charter beside its configuration.
+    /// The charter in the node's configuration.
     pub charter: Charter,
-    /// Secrets of the sealing keys that it starts with.
+    /// Secrets of the sealing keys that the node starts with.
     pub sealing: Vec<[u8; 32]>,
 }
 
 impl Federation {
-    /// A federation of so many members.
+    /// Creates a federation in which all `members` are founders.
     #[must_use]
     pub fn new(name: &str, seed: u64, members: usize) -> Federation {
         Federation::with_founders(name, seed, members, members)
     }
 
-    /// A federation whose first charter names only the first `founders` of its members.
+    /// Creates a federation whose first charter epoch lists only the first `founders` of its members.
     #[must_use]
     pub fn with_founders(name: &str, seed: u64, members: usize, founders: usize) -> Federation {
         let founding_members = (0..founders).map(|index| charter_member(name, seed, index)).collect();
@@ -59,19 +59,19 @@ impl Federation {
         Federation { name: name.to_owned(), seed, charter, sites }
     }
 
-    /// The charter in its newest epoch.
+    /// Returns the charter, including its newest epoch.
     #[must_use]
     pub fn charter(&self) -> &Charter {
         &self.charter
     }
 
-    /// The nodes, one for each member.
+    /// Returns the nodes, one per member.
     #[must_use]
     pub fn sites(&self) -> &[Site] {
         &self.sites
     }
 
-    /// Adds an epoch that all members sign.
+    /// Appends an epoch, edited by `change` and signed by all members, and returns the new charter.
     pub fn next_epoch(&mut self, change: impl FnOnce(&mut CharterEpoch)) -> &Charter {
         let mut epoch = self.charter.current().clone();
         epoch.epoch += 1;
@@ -85,7 +85,7 @@ impl Federation {
 }
 
 impl Federation {
-    /// A member revokes the key of its own node, which needs nobody else's signature.
+    /// Revokes a node's key with the root key of its own member, which needs no other signature.
     pub fn revoke_own_key(&mut self, site: usize, last_valid: Vec<(LogId, Seq, EntryHash)>) {
         let Site { member, key, .. } = self.sites[site];
         let revocation = Revocation { name: String::new(), only_of: None, key, last_valid };
@@ -95,7 +95,7 @@ impl Federation {
         self.charter.revoke(own).expect("the member's root key has signed");
     }
 
-    /// A member replaces its sealing key; gives the new secret.
+    /// Rotates the sealing key of a member and returns the new secret.
     pub fn rekey(&mut self, site: usize) -> [u8; 32] {
         let secret = rng::derive_bytes(self.seed, &hex::encode(self.charter.state_hash()));
         let root = root(&self.name, self.seed, site);
@@ -105,7 +105,7 @@ impl Federation {
         secret
     }
 
-    /// A member certifies a node of another one as its own, which it needs nobody's consent for.
+    /// Certifies another member's node as a node of `member`, which needs no consent from its real owner.
     pub(crate) fn claim(&self, member: MemberCode, node: &NodeCertificate) -> SignedCertificate {
         let index = self.sites.iter().position(|site| site.member == member).expect("the member has a site");
         let claimed = NodeCertificate { member, serial: u64::MAX, ..node.clone() };
@@ -118,7 +118,7 @@ fn root(name: &str, seed: u64, index: usize) -> Secret {
 }
 
 impl Site {
-    /// The sealing keys that it starts with.
+    /// Returns the sealing keys that the node starts with.
     #[must_use]
     pub fn sealing_keys(&self) -> SealingKeys {
         SealingKeys::new(&self.sealing)

@@ -1,7 +1,8 @@
-//! Members that hold a valid key and do as they like: they keep a replica for their manners, and act beside it.
+//! Byzantine members: nodes that have a valid key but do not follow the protocol.
 //!
-//! An [`Act`] either makes something of its own now and then, or rewrites or swallows what its replica says. What
-//! its key signs goes into the ledger like everything signed; the honest nodes must cope.
+//! A hostile node runs a normal replica, so that it behaves plausibly, and attacks alongside it. An [`Act`] either
+//! sends crafted messages periodically, or rewrites or drops the replica's messages. Entries that the hostile key signs
+//! in its own log go into the ledger like any others, and the honest nodes must tolerate them.
 
 mod entries;
 mod messages;
@@ -17,30 +18,30 @@ use crate::sim::checks::l2_convergence;
 use crate::sim::rng::SimRng;
 use crate::sim::world::{Event, World};
 
-/// Time between two acts, from and to, in microseconds.
+/// Minimum and maximum interval between attacks, in microseconds.
 const ACT_US: (u64, u64) = (150_000, 600_000);
-/// Entries of one act of a flood.
+/// Number of entries in one burst of a flood.
 pub(crate) const FLOOD_ENTRIES: usize = 40;
 
 macro_rules! acts {
     ($($act:ident $name:literal $about:literal)+) => {
-        /// What a hostile member does.
+        /// An attack by a hostile member.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         pub enum Act {
             $(#[doc = $about] $act,)+
         }
 
         impl Act {
-            /// All acts.
+            /// All attacks.
             pub const ALL: [Act; [$($name),+].len()] = [$(Act::$act),+];
 
-            /// Its name, as scenarios and counts have it.
+            /// Returns the name used in scenario files and fault counters.
             #[must_use]
             pub fn name(self) -> &'static str {
                 [$($name),+][self as usize]
             }
 
-            /// What it is, in words.
+            /// Returns a one-line description.
             #[must_use]
             pub fn about(self) -> &'static str {
                 [$($about),+][self as usize]
@@ -75,13 +76,14 @@ acts! {
 }
 
 impl Act {
-    /// The act of this name.
+    /// Returns the attack called `name`, if there is one.
     #[must_use]
     pub fn from_name(name: &str) -> Option<Act> {
         Act::ALL.into_iter().find(|act| act.name() == name)
     }
 
-    /// Whether two entries for one place come of it, so that its log is forked.
+    /// Returns whether the attack can produce two entries with the same sequence number, and so fork the attacker's
+    /// log.
     #[must_use]
     pub fn forks(self) -> bool {
         matches!(
@@ -99,16 +101,16 @@ impl Act {
     }
 }
 
-/// One hostile node.
+/// The state of one hostile node.
 pub struct HostileNode {
     acts: Vec<Act>,
     rng: SimRng,
     secret: Secret,
-    /// The first beacon that it sent.
+    /// The first beacon that the node sent, which `Act::StaleBeacons` replays.
     old_beacon: Option<SignedBeacon>,
-    /// Numbers its alerts.
+    /// Number of crafted alerts, used in their titles.
     count: u64,
-    /// The last entry of the chain that it makes by hand.
+    /// The last entry of the crafted chain.
     last: Option<Arc<CheckedEntry>>,
 }
 
@@ -117,7 +119,7 @@ fn is_foreign(beacon: &SignedBeacon, secret: &Secret) -> bool {
 }
 
 impl World {
-    /// A node turns hostile and acts from now on.
+    /// Makes `node` hostile, so that it performs `acts` from now on.
     pub fn make_hostile(&mut self, node: usize, acts: &[Act]) {
         let secret = Secret::from_seed(&self.nodes[node].site.secret).with_scheme(self.setup.scheme());
         let rng = SimRng::new(self.setup.seed, &format!("hostile {node}"));
@@ -128,7 +130,7 @@ impl World {
         }
     }
 
-    /// Logs that hostile keys write.
+    /// Returns the logs whose origin is a hostile node.
     #[must_use]
     pub fn hostile_logs(&self) -> BTreeSet<LogId> {
         let keys: Vec<_> = self.hostile.keys().map(|node| self.nodes[*node].key()).collect();
@@ -140,13 +142,14 @@ impl World {
         if keys.is_empty() { BTreeSet::new() } else { self.nodes.iter().flat_map(of_node).collect() }
     }
 
-    /// Whether a node follows the protocol.
+    /// Returns whether `node` follows the protocol.
     #[must_use]
     pub fn is_honest(&self, node: usize) -> bool {
         !self.hostile.contains_key(&node)
     }
 
     pub(crate) fn act(&mut self, node: usize) {
+        // Take the attacker's state out of the map, so that the attacks can borrow both it and the world.
         let Some(mut hostile) = self.hostile.remove(&node) else { return };
         if self.nodes[node].is_running() {
             for act in hostile.acts.clone() {
@@ -158,7 +161,8 @@ impl World {
         self.schedule(self.now_us + wait, Event::Act { node });
     }
 
-    /// What becomes of a message of a node's replica on its way out; nothing changes that of an honest node.
+    /// Rewrites an outgoing message of a hostile node, or drops it by returning `None`. Messages of honest nodes are
+    /// unchanged.
     pub(crate) fn rewrite(&mut self, node: usize, _to: usize, message: Message) -> Option<Message> {
         let Some(hostile) = self.hostile.get_mut(&node) else { return Some(message) };
         let has = |act| hostile.acts.contains(&act);
@@ -187,14 +191,14 @@ impl World {
         Some(rewritten)
     }
 
-    /// Whether a hostile node leaves a request without an answer.
+    /// Returns whether `node` ignores requests, and counts the fault if it does.
     pub(crate) fn withholds_response(&mut self, node: usize) -> bool {
         let withholds = self.hostile.get(&node).is_some_and(|hostile| hostile.acts.contains(&Act::NeverAnswer));
         self.tally.count_faults(Act::NeverAnswer.name(), u64::from(withholds));
         withholds
     }
 
-    /// What of a push a hostile node passes on.
+    /// Returns the entries of a push that `node` forwards. A withholding node forwards only its own.
     pub(crate) fn filter_push(&mut self, node: usize, entries: Vec<Arc<CheckedEntry>>) -> Vec<Arc<CheckedEntry>> {
         let withholds = self.hostile.get(&node).is_some_and(|hostile| hostile.acts.contains(&Act::Withhold));
         if !withholds {
@@ -207,7 +211,7 @@ impl World {
         kept
     }
 
-    /// Takes the changes out of others' entries that a hostile node passes on.
+    /// Replaces the changes of relayed entries with their hashes, if `node` performs `Act::HollowOut`.
     pub(crate) fn strip_changes(&mut self, node: usize, frame: &mut EntriesFrame) {
         if !self.hostile.get(&node).is_some_and(|hostile| hostile.acts.contains(&Act::HollowOut)) {
             return;
@@ -246,20 +250,22 @@ impl World {
             Act::WrongCertificates => self.send_wrong_certificates(node, hostile),
             Act::ClaimNodes => return self.claim_nodes(node),
             Act::WriteOn => self.keep_writing(node, hostile),
-            // These only rewrite or swallow what the replica says.
+            // These attacks only rewrite or drop the replica's messages.
             Act::ClaimNothing | Act::NeverAnswer | Act::Withhold | Act::HollowOut | Act::StaleBeacons => return,
         }
         self.tally.count_faults(act.name(), u64::from(self.has_connected_peer(node)));
     }
 
-    /// Whether anybody gets what a node sends.
+    /// Returns whether `node` has a connection to any peer.
     fn has_connected_peer(&self, node: usize) -> bool {
         self.peers_of(node).into_iter().any(|peer| self.is_up(node, peer))
     }
 }
 
 impl World {
-    /// Runs until all running honest nodes hold the same of every honest log, whatever of the hostile ones.
+    /// Runs until all running honest nodes agree on every honest log, ignoring hostile logs.
+    ///
+    /// Returns the elapsed milliseconds, or records a violation and returns `None` after `ms_max`.
     pub fn settle_honest_logs(&mut self, ms_max: u64) -> Option<u64> {
         let elapsed_ms = self.run_until(ms_max, |world| {
             l2_convergence::honest_logs_agree(world) && world.nodes.iter().all(|node| node.pending.is_empty())
@@ -271,11 +277,12 @@ impl World {
         elapsed_ms
     }
 
-    /// Checks every invariant, but for what a fork of a hostile log makes differ until both branches are kept
-    /// everywhere.
+    /// Checks every invariant, but ignores S5 violations for hostile logs, on whose forks nodes may differ until both
+    /// branches have replicated.
     ///
     /// # Panics
-    /// If anything else was violated: prints the seed.
+    ///
+    /// Panics on any other violation. The message contains the seed and `context`.
     pub fn assert_honest_invariants(&mut self, context: &str) {
         self.check_all();
         let hostile: Vec<String> = self.hostile_logs().iter().map(ToString::to_string).collect();

@@ -1,5 +1,7 @@
-//! Mistakes that can be planted to see that the invariants catch them. They take effect in builds with the feature
-//! `planted` only, and where a test asks for one; the test `planted` runs each until its invariant reports it.
+//! Injected bugs, which prove that the invariant checkers can fail.
+//!
+//! A bug takes effect only in builds with the `planted` feature, and only if a test selects it. The `planted` test
+//! binary runs each bug until its checker reports a violation.
 
 use std::sync::Arc;
 
@@ -9,7 +11,7 @@ use vatra_node::core::Output;
 use crate::sim::signatures::KeyedHash;
 use crate::sim::world::{Setup, World};
 
-/// Believes every signature.
+/// A signature scheme that accepts every signature.
 #[derive(Debug)]
 struct AcceptAll;
 
@@ -23,64 +25,64 @@ impl Scheme for AcceptAll {
     }
 }
 
-/// A mistake, and in its name what it breaks.
+/// A bug that can be injected into a simulation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Bug {
-    /// A write is acknowledged when it is handed to the disk.
+    /// A write is acknowledged before it is synced.
     AcknowledgedBeforeDurable,
-    /// New entries are pushed when they are handed to the disk.
+    /// New entries are pushed before they are synced.
     PushedBeforeDurable,
-    /// A batch that could not be written is taken for written.
+    /// A failed write is treated as successful.
     WriteErrorIgnored,
-    /// Signatures are not checked.
+    /// Signatures are not verified.
     AnySignature,
-    /// The fence is not looked at when a store was put back.
+    /// The fence is ignored after the store is restored from a backup.
     FenceIgnored,
-    /// Stamps start anew after a restart.
+    /// The HLC restarts from zero after a restart.
     HlcResetOnRestart,
-    /// Whatever was asked for is answered twice.
+    /// Every range request is served twice.
     DuplicateResponses,
-    /// A cancelled alert is active again after a restart.
+    /// A cancelled alert becomes active again after a restart.
     CancelLostOnRestart,
-    /// Of edits, the one that came last is shown.
+    /// Of concurrent edits, the last to arrive wins.
     LastArrivalWins,
-    /// Edits are shown without what they rest on.
+    /// Edits are applied without their dependencies.
     DepsIgnored,
-    /// All classes share the lane of bulk.
+    /// Pushes of all classes share the bulk lane.
     FlashBehindBulk,
-    /// A link that ended is not dialled again.
+    /// A closed connection is never redialled.
     NeverRedial,
-    /// Queues take whatever comes.
+    /// Link queues have no limit.
     UnboundedQueue,
-    /// Rows are served without a look at their checksums.
+    /// Rows are served without verifying their checksums.
     CorruptRowServed,
-    /// A batch of which only a part was written is believed when its store is opened.
+    /// A partly written batch is accepted when the store is opened.
     TornBatchAccepted,
-    /// A subscriber that comes back misses what was stored meanwhile.
+    /// A resuming subscriber misses the events stored in the meantime.
     CursorSkips,
-    /// A damaged frame makes the decoder panic.
+    /// A corrupt frame makes the decoder panic.
     DecoderPanics,
-    /// Nobody is told that a batch became durable.
+    /// The outputs that wait for a sync are dropped for every seventh batch.
     SyncOutputsDropped,
-    /// What was shown before a revocation took it back stays shown.
+    /// Changes that a revocation retracts stay visible.
     RevokedStaysVisible,
 }
 
 impl Setup {
-    /// The same world with a mistake in it.
+    /// Returns this setup with `bug` injected.
     #[cfg(feature = "planted")]
     #[must_use]
     pub fn with_bug(self, bug: Bug) -> Setup {
         Setup { bug: Some(bug), ..self }
     }
 
-    /// Whether a mistake was planted; never, without the feature.
+    /// Returns whether `bug` is injected. Always `false` without the `planted` feature.
     #[must_use]
     pub fn has_bug(&self, bug: Bug) -> bool {
         cfg!(feature = "planted") && self.bug == Some(bug)
     }
 
-    /// What nodes sign with.
+    /// Returns the signature scheme that nodes use.
     #[must_use]
     pub fn scheme(&self) -> vatra_model::InjectedScheme {
         if self.has_bug(Bug::AnySignature) { Some(Arc::new(AcceptAll)) } else { self.fidelity.scheme() }
@@ -93,7 +95,7 @@ impl Setup {
 }
 
 impl World {
-    /// Does what a round came to before its batch is durable, as far as a mistake is planted; gives the rest.
+    /// Executes the outputs that an injected bug releases before their batch is durable, and returns the others.
     pub(crate) fn execute_early_outputs(&mut self, index: usize, outputs: Vec<Output>) -> Vec<Output> {
         let is_early = |output: &Output| match output {
             Output::Push { .. } => self.has_bug(Bug::PushedBeforeDurable),
@@ -104,7 +106,7 @@ impl World {
         rest
     }
 
-    /// Whether a mistake was planted; never, without the feature.
+    /// Returns whether `bug` is injected. Always `false` without the `planted` feature.
     #[must_use]
     pub fn has_bug(&self, bug: Bug) -> bool {
         self.setup.has_bug(bug)

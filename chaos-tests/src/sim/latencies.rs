@@ -1,4 +1,4 @@
-//! How long entries take from the disk of the node that wrote them to the disks of the others.
+//! Replication latency: the time from durability at an entry's origin to durability at each other node.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,33 +6,33 @@ use vatra_model::LogId;
 
 use crate::scenario::timings::Sample;
 
-/// Times of entries; counted only while a test asks for it, as it costs memory for each of them.
+/// Replication latency samples. Recording is off by default, because it uses memory for every entry.
 #[derive(Clone, Debug, Default)]
 pub struct Latencies {
     is_enabled: bool,
     written: BTreeMap<(LogId, u64), (usize, u64)>,
-    /// Writer, reader and time between their disks, in microseconds.
+    /// Writer, receiver and latency in microseconds of each delivery.
     deliveries: Vec<(usize, usize, u64)>,
-    /// Who has had which entry: one that comes again after a lost disk is no delivery.
+    /// Entries that each node has received. Receiving one again after a disk loss does not count as a delivery.
     reached: BTreeSet<(usize, (LogId, u64))>,
-    /// When each was written, too.
+    /// The latency of each delivery, with the time at which its entry was written.
     pub samples: Vec<Sample>,
 }
 
 impl Latencies {
-    /// Counts from now on, and forgets what was counted.
+    /// Discards all samples and enables recording.
     pub fn start(&mut self) {
         *self = Latencies { is_enabled: true, ..Latencies::default() };
     }
 
-    /// An entry became durable at the node that wrote it.
+    /// Records that the entry at `slot` (log and sequence number) became durable at its origin.
     pub fn written(&mut self, node: usize, at: u64, slot: (LogId, u64)) {
         if self.is_enabled {
             self.written.entry(slot).or_insert((node, at));
         }
     }
 
-    /// An entry became durable at another node.
+    /// Records that the entry at `slot` became durable at a node other than its origin.
     pub fn delivered(&mut self, node: usize, at: u64, slot: (LogId, u64)) {
         if let Some((writer, written)) = self.written.get(&slot)
             && self.reached.insert((node, slot))
@@ -42,19 +42,19 @@ impl Latencies {
         }
     }
 
-    /// Writer, reader and microseconds of each delivery, in the order in which they came.
+    /// Returns the writer, receiver and latency in microseconds of each delivery, in arrival order.
     #[must_use]
     pub fn deliveries(&self) -> &[(usize, usize, u64)] {
         &self.deliveries
     }
 
-    /// The time within which so many in a thousand of the deliveries came, in milliseconds.
+    /// Returns the `permille` quantile of the latency in milliseconds, or 0 if there are no samples.
     #[must_use]
     pub fn quantile_ms(&self, permille: usize) -> f64 {
         let mut times: Vec<u64> = self.deliveries.iter().map(|(_, _, us)| *us).collect();
         times.sort_unstable();
         let index = (times.len() * permille / 1000).min(times.len().saturating_sub(1));
-        // Times of a run stay far below 2^52.
+        // The conversion is exact, because simulated times stay far below 2^52.
         times.get(index).map_or(0.0, |us| *us as f64 / 1000.0)
     }
 }

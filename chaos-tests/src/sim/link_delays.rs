@@ -1,5 +1,7 @@
-//! Links of different lengths, as between real places: delays by chance, round trips that are measured anew with
-//! jitter, and how deliveries compare with the shortest paths.
+//! Heterogeneous link delays, as between real locations.
+//!
+//! Assigns random delays, feeds jittered round-trip measurements to the nodes, and compares delivery latency with the
+//! shortest paths.
 
 use vatra_replica::Input;
 
@@ -7,17 +9,17 @@ use crate::sim::network::Shape;
 use crate::sim::rng::SimRng;
 use crate::sim::world::World;
 
-/// Shortest and longest one-way delay that chance gives a link, in microseconds.
+/// Minimum and maximum random one-way delay of a link, in microseconds.
 const DELAY_US: (u64, u64) = (500, 40_000);
 
-/// The links of a world and how long they are.
+/// The one-way delay of each link in a world.
 pub struct LinkDelays {
     links: Vec<(usize, usize, u64)>,
     rng: Option<SimRng>,
 }
 
 impl LinkDelays {
-    /// The links as the world's setup shapes them.
+    /// Returns the uniform delays defined by the world's setup.
     #[must_use]
     pub fn of(world: &World) -> LinkDelays {
         let count = world.nodes.len();
@@ -27,7 +29,7 @@ impl LinkDelays {
         LinkDelays { links: linked.map(|(a, b)| (a, b, delay_us)).collect(), rng: None }
     }
 
-    /// Gives each link a length by chance.
+    /// Assigns a random delay to each link of `world`.
     #[must_use]
     pub fn randomise(world: &mut World) -> LinkDelays {
         let mut delays = LinkDelays::of(world);
@@ -40,13 +42,13 @@ impl LinkDelays {
         delays
     }
 
-    /// How many links there are.
+    /// Returns the number of links.
     #[must_use]
     pub fn count(&self) -> usize {
         self.links.len()
     }
 
-    /// Lets seconds pass; in each of them every end measures its links again, a tenth off either way.
+    /// Runs the world for `seconds`, with a new round-trip measurement at both ends of every link each second.
     pub fn run_for(&mut self, world: &mut World, seconds: u64) {
         for _ in 0..seconds {
             world.run_for(1_000);
@@ -54,7 +56,8 @@ impl LinkDelays {
         }
     }
 
-    /// Every end measures its links, if chance made them.
+    /// Feeds both ends of each link a round-trip time with roughly 10% noise. Does nothing unless the delays are
+    /// random.
     pub fn measure(&mut self, world: &mut World) {
         let Some(rng) = &mut self.rng else { return };
         for (a, b, delay_us) in &self.links {
@@ -70,8 +73,8 @@ impl LinkDelays {
         }
     }
 
-    /// The time of each counted delivery over that of the shortest path there, where a hop costs a disk: so many
-    /// in a thousand of them took at most this.
+    /// Returns the `permille` quantile of the latency stretch: each recorded delivery's latency divided by that of the
+    /// shortest path, where every hop includes a disk sync.
     #[must_use]
     pub fn latency_stretch(&self, world: &World, permille: usize) -> f64 {
         let count = world.nodes.len();
@@ -81,6 +84,7 @@ impl LinkDelays {
             paths[*a][*b] = delay_us + jitter_us + world.setup.sync_us.1;
             paths[*b][*a] = paths[*a][*b];
         }
+        // All-pairs shortest paths (Floyd-Warshall).
         for via in 0..count {
             for a in 0..count {
                 for b in 0..count {

@@ -1,4 +1,4 @@
-//! What the invariants remember while a world runs. Each keeps its own part; this file hands them what happens.
+//! Online invariant monitoring: holds the state of each checker during a run and forwards events to it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,35 +8,35 @@ use crate::sim::checks::{
 };
 use crate::sim::world::World;
 
-/// Time between two looks at everything cheap, in microseconds.
+/// Interval between runs of the cheap checkers, in microseconds.
 const CHECK_INTERVAL_US: u64 = 1_000_000;
 
-/// Everything that is remembered.
+/// The state of all stateful checkers. Vectors are indexed by node.
 #[derive(Default)]
 pub struct Monitor {
-    /// L1.
+    /// L1: pending writes and write latencies.
     pub writes: Vec<l1_local_writes::Writes>,
-    /// L3.
+    /// L3: outgoing traffic in the current second.
     pub loads: Vec<l3_no_storm::Load>,
-    /// L3: what nodes ask others for, by both.
+    /// L3: outstanding requests, by requesting node and peer.
     pub requests: BTreeMap<(usize, usize), l3_no_storm::RequestTracker>,
-    /// L4.
+    /// L4: recovery progress since the last start.
     pub recoveries: Vec<l4_recovery::Recovery>,
-    /// S6.
+    /// S6: the alerts that were visible before the last stop.
     pub sessions: Vec<s6_session::Session>,
-    /// S11: what lay past the end of its log, and stays as evidence.
+    /// S11: entries past the end of a revoked log, which must be kept as evidence.
     pub evidence: Vec<BTreeSet<EntryKey>>,
-    /// S8.
+    /// S8: one subscriber per node.
     pub subscribers: Vec<s8_stream::Subscriber>,
-    /// R1: the most bytes that a core held.
+    /// R1: peak bytes buffered by any core.
     pub core_bytes_max: usize,
-    /// R3: the most frames that waited in one direction of a link.
+    /// R3: peak number of frames queued in one direction of any link.
     pub queued_max: usize,
     next_check_us: u64,
 }
 
 impl Monitor {
-    /// Room for one node more.
+    /// Extends the per-node state to include index `node`.
     pub fn grow(&mut self, node: usize) {
         let count = node + 1;
         self.writes.resize_with(count.max(self.writes.len()), Default::default);
@@ -56,7 +56,7 @@ impl Monitor {
         self.writes[node].complete(token, at);
     }
 
-    /// Nobody blames a node for writes that were under way until now.
+    /// Restarts the latency timers of the node's pending writes, so that the time until now does not count.
     pub(crate) fn restart_write_timers(&mut self, node: usize, at: u64) {
         self.writes[node].restart_timers(at);
     }
@@ -72,7 +72,7 @@ impl Monitor {
 }
 
 impl World {
-    /// Every second of the world: what is cheap to check is checked.
+    /// Runs the cheap checkers, at most once per virtual second.
     pub(crate) fn run_periodic_checks(&mut self) {
         if self.now_us < self.monitor.next_check_us {
             return;
@@ -89,7 +89,7 @@ impl World {
         }
     }
 
-    /// A node is about to stop: what it showed is remembered.
+    /// Takes a snapshot of the visible alerts of a node that is about to stop (S6).
     pub(crate) fn snapshot_session(&mut self, node: usize) {
         if self.setup.views && self.nodes[node].core.is_some() {
             let (session, stopped) = (&mut self.monitor.sessions[node], &self.nodes[node]);
@@ -97,14 +97,16 @@ impl World {
         }
     }
 
-    /// A node goes by a newer charter: what that leaves past the ends of logs stays on its disk.
+    /// Records the entries that a newer charter leaves past the end of a revoked log. They must stay on the node's disk
+    /// (S11).
     pub(crate) fn remember_evidence(&mut self, node: usize) {
         let past_end = self.nodes[node].disk.durable().past_end();
         let keys = past_end.map(|entry| (entry.header().log, entry.header().seq.0, entry.hash()));
         self.monitor.evidence[node].extend(keys);
     }
 
-    /// A node has started from its disk.
+    /// Checks monotonic reads (invariant S6): compares the alerts that a restarted node shows with those that it showed
+    /// before it stopped.
     pub(crate) fn check_start(&mut self, node: usize) {
         let mut violations = Vec::new();
         if self.setup.views {
@@ -114,14 +116,15 @@ impl World {
         violations.into_iter().for_each(|message| self.violation(message));
     }
 
-    /// A node has looked through its store after a start.
+    /// Checks the result of the scrub that follows a start (O1).
     pub(crate) fn check_startup_scrub(&mut self, node: usize) {
         for message in o1_corruption::at_start(self, node) {
             self.violation(message);
         }
     }
 
-    /// A node's store was replaced: what it showed before need not come back by itself.
+    /// Discards the session snapshot and the evidence of a node whose store was replaced, because it may have lost
+    /// both.
     pub(crate) fn reset_session(&mut self, node: usize) {
         self.monitor.sessions[node] = Default::default();
         self.monitor.evidence[node].clear();

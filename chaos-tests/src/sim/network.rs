@@ -1,5 +1,7 @@
-//! Links as QUIC makes them: lanes that are ordered and reliable while the connection lives, share a rate, and
-//! lose what is under way when it ends. Loss shows as delay, reordering only between lanes.
+//! Network model of QUIC connections.
+//!
+//! The lanes of a link are ordered and reliable while the connection lasts, share its bandwidth, and lose the frames in
+//! flight when it closes. Packet loss appears as delay, and frames are reordered only between lanes.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -8,63 +10,63 @@ use vatra_model::wire::Message;
 
 use crate::sim::rng::SimRng;
 
-/// Lanes of a connection: control and one for each class.
+/// Number of lanes per connection: one for control messages and one per class.
 pub const LANES: usize = 5;
-/// The lane of hellos, frontiers, beacons, digests and wants.
+/// The lane for hellos, frontiers, beacons, digests and requests.
 pub const CONTROL: usize = 0;
-/// Frames that one lane queues.
+/// Maximum number of frames queued in one lane.
 pub const LANE_FRAMES_MAX: usize = 1024;
-/// Bytes that one lane queues.
+/// Maximum bytes queued in one lane.
 pub const LANE_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// Bytes of the largest packet that every path carries (RFC 9000, section 14).
+/// The packet size in bytes that every path must support (RFC 9000, section 14).
 pub const MTU_MIN: usize = 1_200;
-/// Bytes of the largest packet that a connection finds out to get through.
+/// Maximum packet size in bytes that path MTU discovery finds.
 const MTU_DISCOVERED_MAX: usize = 1_452;
-/// Bytes that each packet costs beside them.
+/// Header overhead per packet, in bytes.
 const PACKET_OVERHEAD_BYTES: u64 = 60;
-/// Round trips until packets that vanish for their size are sent smaller.
+/// Round trips until an MTU black hole is detected and the packet size is reduced.
 const BLACK_HOLE_ROUND_TRIPS: u64 = 6;
 
-/// What one direction of a link is like.
+/// Latency, bandwidth and fault rates of one direction of a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Shape {
-    /// One way, in microseconds.
+    /// One-way delay, in microseconds.
     pub delay_us: u64,
-    /// Added to it by chance, in microseconds.
+    /// Maximum random addition to the delay, in microseconds.
     pub jitter_us: u64,
-    /// Packets lost in a thousand; each costs a round trip and a half.
+    /// Packets lost per 1,000. Each loss adds 1.5 round trips of delay.
     pub loss_permille: u32,
-    /// Loss that comes in bursts, beside the other.
+    /// Burst loss, in addition to the independent loss.
     pub burst: Option<Burst>,
-    /// Frames in a thousand that are held back, so that other lanes overtake them.
+    /// Frames per 1,000 that are delayed, so that other lanes overtake them.
     pub reorder_permille: u32,
-    /// Packets damaged in a thousand; QUIC drops what does not authenticate, so each costs what a lost one does.
+    /// Packets corrupted per 1,000. QUIC drops packets that fail authentication, so each costs as much as a loss.
     pub corrupt_permille: u32,
-    /// Frames in a thousand whose damage nothing below the decoder notices.
+    /// Frames per 1,000 whose corruption is undetected by the transport and reaches the decoder.
     pub corrupt_deep_permille: u32,
-    /// Bytes a second; `None` = no limit.
+    /// Bandwidth in bytes per second, or `None` for no limit.
     pub rate: Option<u64>,
-    /// Bytes that one lane queues at most, below [`LANE_BYTES_MAX`].
+    /// Maximum bytes queued in one lane, capped at [`LANE_BYTES_MAX`].
     pub queue_bytes: usize,
-    /// Bytes of the largest packet that gets through, not below [`MTU_MIN`]; larger ones vanish without a word.
+    /// Path MTU in bytes, at least [`MTU_MIN`]. Larger packets are dropped silently.
     pub mtu: usize,
-    /// Frames in a thousand that are delivered twice.
+    /// Frames per 1,000 that are delivered twice.
     pub duplicate_permille: u32,
 }
 
-/// Loss by a line that is good or bad for a while (Gilbert and Elliott).
+/// Burst loss in the Gilbert-Elliott model, where a path alternates between a good and a bad state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Burst {
-    /// Packets in a thousand with which a good line turns bad.
+    /// Probability per packet of entering the bad state, per 1,000.
     pub enter_permille: u32,
-    /// Packets in a thousand with which a bad line turns good.
+    /// Probability per packet of leaving the bad state, per 1,000.
     pub leave_permille: u32,
-    /// Packets lost in a thousand while it is bad.
+    /// Packets lost per 1,000 in the bad state.
     pub loss_permille: u32,
 }
 
 impl Shape {
-    /// Between data centres of one region.
+    /// A link between data centres in one region.
     pub const NEAR: Shape = Shape {
         delay_us: 10_000,
         jitter_us: 1_000,
@@ -78,9 +80,9 @@ impl Shape {
         mtu: MTU_DISCOVERED_MAX,
         duplicate_permille: 0,
     };
-    /// Inside one machine room.
+    /// A link within one data centre.
     pub const LOCAL: Shape = Shape { delay_us: 200, jitter_us: 50, ..Shape::NEAR };
-    /// Everything that a bad line does, at once.
+    /// A poor link with high jitter, packet loss, limited bandwidth and duplicates.
     pub const ROUGH: Shape = Shape {
         delay_us: 40_000,
         jitter_us: 40_000,
@@ -89,10 +91,10 @@ impl Shape {
         duplicate_permille: 50,
         ..Shape::NEAR
     };
-    /// 256 kbit/s and 600 ms there and back.
+    /// A satellite link with 256 kbit/s and a 600 ms round trip.
     pub const SATELLITE: Shape =
         Shape { delay_us: 300_000, jitter_us: 10_000, loss_permille: 5, rate: Some(32_000), ..Shape::NEAR };
-    /// Bursts, disorder and damage of both kinds.
+    /// [`Shape::ROUGH`] with burst loss, reordering, both kinds of corruption and the minimum MTU.
     pub const HOSTILE: Shape = Shape {
         burst: Some(Burst { enter_permille: 10, leave_permille: 200, loss_permille: 600 }),
         reorder_permille: 100,
@@ -104,17 +106,17 @@ impl Shape {
     };
 }
 
-/// A frame as the lines carry it.
+/// A frame as the simulated network carries it.
 #[derive(Clone, Debug)]
 pub enum Frame {
-    /// Packed bytes, as real lines carry them.
+    /// Encoded and compressed bytes, as on a real link.
     Packed(Arc<[u8]>),
-    /// A message of about so many packed bytes, where packing would only cost time.
+    /// A decoded message with its estimated packed size, which avoids the cost of encoding.
     Plain(Arc<Message>, usize),
 }
 
 impl Frame {
-    /// Bytes, packed.
+    /// Returns the packed size in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         match self {
@@ -124,39 +126,39 @@ impl Frame {
     }
 }
 
-/// A frame on its way.
+/// A frame in flight.
 #[derive(Clone, Debug)]
 pub struct InFlight {
-    /// Its lane.
+    /// The lane that carries the frame.
     pub lane: usize,
-    /// What it is.
+    /// The frame.
     pub frame: Frame,
-    /// Something damaged it, and the decoder must find out.
+    /// Whether the frame is corrupted in transit, which the decoder must detect.
     pub is_corrupt: bool,
 }
 
-/// What a line did to what it carried.
+/// Traffic and fault counters of one direction of a link.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PipeCounts {
-    /// Bytes that were put on the line.
+    /// Bytes transmitted, including packet overhead.
     pub bytes: u64,
-    /// Frames that were put on the line.
+    /// Frames transmitted.
     pub frames: u64,
-    /// Packets lost one by one.
+    /// Packets lost independently.
     pub lost: u64,
     /// Packets lost in bursts.
     pub burst: u64,
-    /// Packets damaged and dropped.
+    /// Packets corrupted and dropped.
     pub corrupt: u64,
-    /// Frames damaged and delivered.
+    /// Frames corrupted and delivered.
     pub corrupt_deep: u64,
-    /// Frames held back.
+    /// Frames delayed to cause reordering.
     pub reordered: u64,
-    /// Times that large packets vanished until smaller ones were tried.
+    /// Times that an MTU black hole forced a smaller packet size.
     pub black_holes: u64,
-    /// Frames that waited for a cut to end, or were lost with a connection that it ended.
+    /// Frames stalled by a link cut, or lost with a connection that a cut ended.
     pub cut: u64,
-    /// Frames that were lost with a process that ended.
+    /// Frames lost because a process exited.
     pub killed: u64,
 }
 
@@ -178,21 +180,21 @@ impl std::ops::AddAssign for PipeCounts {
 /// One direction of a link.
 #[derive(Debug)]
 pub struct Pipe {
-    /// What it is like.
+    /// Latency, bandwidth and fault rates.
     pub shape: Shape,
     is_cut: bool,
-    /// Raised with each cut, so that a silence can be told from an older one.
+    /// Incremented by each cut, so that an idle timeout scheduled for an earlier cut can be ignored.
     pub cut_number: u64,
     lanes: [Lane; LANES],
     next_lane: usize,
     is_sending: bool,
-    /// Arrived while the line was cut: retransmitted when it heals in time.
+    /// Frames that arrived during a cut. They are retransmitted if the link heals before the connection times out.
     stalled: Vec<InFlight>,
-    /// The line is bad at present.
+    /// Whether the burst-loss model is in its bad state.
     is_bad: bool,
-    /// Bytes of the packets that the connection believes to get through.
+    /// The connection's current estimate of the path MTU, in bytes.
     packet_bytes: usize,
-    /// What happened on it.
+    /// Traffic and fault counters.
     pub counts: PipeCounts,
 }
 
@@ -200,22 +202,22 @@ pub struct Pipe {
 struct Lane {
     frames: VecDeque<Frame>,
     bytes: usize,
-    /// Bytes of the first frame that are on the line already.
+    /// Bytes of the first frame that have already been transmitted.
     sent_bytes: usize,
     last_arrival: u64,
 }
 
-/// What the line does next.
+/// The result of transmitting one piece of a frame.
 #[derive(Debug)]
 pub struct Transmission {
-    /// When the line is free again; `None` when it has no rate.
+    /// The time at which the pipe is free again, or `None` if its bandwidth is unlimited.
     pub free_at: Option<u64>,
-    /// A frame that is complete, and when it arrives.
+    /// The frame that this piece completed, if any, with its arrival time.
     pub completed: Option<(InFlight, u64)>,
 }
 
 impl Pipe {
-    /// A line of this shape.
+    /// Creates an idle pipe with the given `shape`.
     #[must_use]
     pub fn new(shape: Shape) -> Pipe {
         Pipe {
@@ -232,31 +234,31 @@ impl Pipe {
         }
     }
 
-    /// Whether nothing gets through.
+    /// Returns whether the pipe is cut.
     #[must_use]
     pub fn is_cut(&self) -> bool {
         self.is_cut
     }
 
-    /// Nothing gets through from now on.
+    /// Cuts the pipe, so that no frame is delivered.
     pub fn cut(&mut self) {
         self.cut_number += u64::from(!self.is_cut);
         self.is_cut = true;
     }
 
-    /// The line works again; gives what is retransmitted at once.
+    /// Ends the cut and returns the stalled frames, which are retransmitted immediately.
     pub fn heal(&mut self) -> Vec<InFlight> {
         self.is_cut = false;
         std::mem::take(&mut self.stalled)
     }
 
-    /// A frame reached the other end of a cut line.
+    /// Keeps a frame that arrived during a cut for retransmission.
     pub fn stall(&mut self, in_flight: InFlight) {
         self.counts.cut += 1;
         self.stalled.push(in_flight);
     }
 
-    /// Forgets everything queued and under way: the connection ended.
+    /// Discards all queued and stalled frames, after the connection has closed.
     pub fn clear(&mut self) {
         self.lanes = Default::default();
         self.stalled.clear();
@@ -264,7 +266,7 @@ impl Pipe {
         self.packet_bytes = MTU_DISCOVERED_MAX;
     }
 
-    /// Whether a lane takes another frame of this size.
+    /// Returns whether `lane` can queue another frame of `bytes`. An empty lane accepts a frame of any size.
     #[must_use]
     pub fn has_capacity(&self, lane: usize, bytes: usize) -> bool {
         let lane = &self.lanes[lane];
@@ -272,25 +274,28 @@ impl Pipe {
             || (lane.frames.len() < LANE_FRAMES_MAX && lane.bytes + bytes <= self.shape.queue_bytes.min(LANE_BYTES_MAX))
     }
 
-    /// Frames that wait in a lane.
+    /// Returns the number of frames queued in `lane`.
     #[must_use]
     pub fn queued(&self, lane: usize) -> usize {
         self.lanes[lane].frames.len()
     }
 
-    /// Queues a frame. Ask [`Pipe::has_room`] before.
+    /// Queues a frame. The caller must check [`Pipe::has_capacity`] first.
     pub fn queue(&mut self, lane: usize, frame: Frame) {
         self.lanes[lane].bytes += frame.bytes();
         self.lanes[lane].frames.push_back(frame);
     }
 
-    /// Frames and bytes that wait in all lanes.
+    /// Returns the number of frames and of bytes queued in all lanes.
     #[must_use]
     pub fn backlog(&self) -> (usize, usize) {
         self.lanes.iter().fold((0, 0), |(frames, bytes), lane| (frames + lane.frames.len(), bytes + lane.bytes))
     }
 
-    /// The line is free: puts the next piece on it, lane by lane in turn.
+    /// Transmits the next piece of a frame, serving the lanes round-robin. `is_free` signals that the previous
+    /// transmission has ended.
+    ///
+    /// Returns `None` if the pipe is busy or has nothing to send.
     pub fn send(&mut self, now: u64, is_free: bool, rng: &mut SimRng) -> Option<Transmission> {
         self.is_sending &= !is_free;
         if self.is_sending {
@@ -301,7 +306,7 @@ impl Pipe {
         self.next_lane = (lane_index + 1) % LANES;
         let lane = &mut self.lanes[lane_index];
         let len = lane.frames.front().map_or(0, Frame::bytes);
-        // About 5 ms of the line, so that lanes share it as QUIC's streams do.
+        // Send about 5 ms of data at a time, so that lanes share the bandwidth as QUIC streams do.
         let piece_max = self.shape.rate.map_or(len, |rate| (rate / 200).max(MTU_MIN as u64) as usize);
         let piece = (len - lane.sent_bytes).min(piece_max);
         lane.sent_bytes += piece;
@@ -318,6 +323,7 @@ impl Pipe {
             lane.sent_bytes = 0;
             let arrival = free_at.unwrap_or(now) + self.delay(len, rng);
             let lane = &mut self.lanes[lane_index];
+            // Lanes are ordered: a frame cannot overtake an earlier frame of the same lane.
             lane.last_arrival = arrival.max(lane.last_arrival + 1);
             let is_corrupt = rng.permille(self.shape.corrupt_deep_permille);
             self.counts.frames += 1;
@@ -327,13 +333,13 @@ impl Pipe {
         Some(Transmission { free_at, completed })
     }
 
-    /// How long a frame is under way, retransmissions included.
+    /// Returns the transit time of a frame in microseconds, including retransmissions.
     fn delay(&mut self, bytes: usize, rng: &mut SimRng) -> u64 {
         let shape = self.shape;
         let retry = 3 * shape.delay_us;
         let mut delay = shape.delay_us + rng.below(shape.jitter_us + 1);
         if self.packet_bytes > shape.mtu && bytes > shape.mtu {
-            // Nobody says that these packets are too large: they are missed, and smaller ones are tried.
+            // MTU black hole: oversized packets are dropped silently until the sender falls back to the minimum size.
             self.counts.black_holes += 1;
             self.packet_bytes = MTU_MIN;
             delay += BLACK_HOLE_ROUND_TRIPS * 2 * shape.delay_us;

@@ -1,4 +1,4 @@
-//! One simulated node: the core that nodes run, its disk, what it must show, and what its lanes were told.
+//! A simulated node: the production core, its disk, its view oracle and its per-lane connection state.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -26,81 +26,81 @@ use crate::sim::oracle::ViewOracle;
 use crate::sim::rng::{self, SimRng};
 use crate::sim::world::{Event, Setup};
 
-/// What the simulated wall clocks show at the start of a run.
+/// Wall-clock time at the start of a simulation, in milliseconds since the Unix epoch.
 pub(super) const WALL_START_MS: u64 = 1_764_000_000_000;
 
-/// One node.
+/// One simulated node.
 pub struct Node {
-    /// Who it is.
+    /// Identity and configuration.
     pub site: Site,
-    /// Its disk.
+    /// The disk, which survives crashes.
     pub disk: Disk,
-    /// Its core, while it runs.
+    /// The core, or `None` while the process is down.
     pub core: Option<NodeCore>,
-    /// What has happened since its last round.
+    /// Inputs received since the last round.
     pub(crate) inputs: Vec<CoreInput>,
-    /// What may be done once its disk has written what it is at.
+    /// Outputs withheld until the batch in progress is durable. `None` if no sync is in progress.
     pub(crate) outputs: Option<Vec<Output>>,
-    /// Its frontiers before the last round in which it said hello.
+    /// The frontiers before the last round in which the node sent a hello.
     pub(crate) before_hello: BeforeHello,
-    /// What its store is called.
+    /// The ID of the store.
     pub store: Option<StoreId>,
-    /// What it must show.
+    /// The views that the node is expected to show.
     pub oracle: ViewOracle,
-    /// Runs since the start of the world.
+    /// Number of the current process run, incremented by each start.
     pub run: u64,
-    /// Its wall clock minus the world's, in milliseconds.
+    /// Offset of the node's wall clock from virtual time, in milliseconds.
     pub skew_ms: i64,
-    /// Parts in a million by which its wall clock runs too fast; negative when too slow.
+    /// Drift of the wall clock in parts per million. Negative if the clock runs slow.
     pub drift_ppm: i64,
-    /// The process is frozen: nothing is handled until it is resumed.
+    /// Whether the process is paused. A paused process handles no events.
     pub is_paused: bool,
-    /// What happens to it when it is resumed.
+    /// Events deferred until the process resumes.
     pub(crate) deferred: Vec<Event>,
-    /// Time that a durable write takes now, in microseconds; `None` = as everywhere.
+    /// Minimum and maximum sync latency in microseconds, or `None` to use the range in the setup.
     pub slow_sync_us: Option<(u64, u64)>,
-    /// Writes in a thousand that fail.
+    /// Writes per 1,000 that fail with an I/O error.
     pub write_errors_permille: u32,
-    /// Rows are served without a look at their checksums: a planted mistake.
+    /// Whether rows are served without verifying their checksums (an injected bug).
     pub(crate) skips_checksums: bool,
     last_beacon: Option<SignatureBytes>,
     last_pulse: Option<SignatureBytes>,
-    /// Its store was replaced in a way that nothing on its machine shows: it may fork its own log.
+    /// Whether the store was rolled back undetectably, in which case the node may fork its own log.
     pub may_fork: bool,
-    /// After an error its disk takes no writes until then, in microseconds.
+    /// Virtual time in microseconds until which the disk rejects writes after an I/O error.
     pub(crate) rejects_writes_until_us: u64,
-    /// Its disk was or is in trouble until then, in microseconds: nobody promises a quick write.
+    /// Virtual time in microseconds until which a disk fault exempts the node from write latency bounds.
     pub degraded_until_us: u64,
-    /// Places that were acknowledged here and must stay.
+    /// Entries that this node acknowledged and must not lose.
     pub acknowledged: BTreeSet<(LogId, u64, EntryHash)>,
-    /// Publications that wait for their answer.
+    /// Tokens of the writes that await a response.
     pub pending: BTreeSet<u64>,
-    /// Next token.
+    /// Token for the next write.
     pub next_token: u64,
-    /// When its next tick is due.
+    /// Virtual time of the next tick, in microseconds.
     pub tick_at: Option<u64>,
-    /// What its lanes were told, by peer and lane.
+    /// Log descriptors sent, by peer and lane.
     pub sent_descriptors: BTreeMap<(usize, usize), SentDescriptors>,
-    /// What its peers' lanes told, by peer and lane.
+    /// Log descriptors received, by peer and lane.
     pub received_descriptors: BTreeMap<(usize, usize), ReceivedDescriptors>,
-    /// Answers under way, by peer and lane.
+    /// Queued response chunks, by peer and lane.
     pub serving: BTreeMap<(usize, usize), VecDeque<ResponseChunk>>,
-    /// Pushes of the last connection to each peer, to be repeated after a reconnection.
+    /// Recent pushes to each peer, which may be duplicated after a reconnection.
     pub pushed: BTreeMap<usize, VecDeque<Arc<CheckedEntry>>>,
 }
 
-/// A frame's worth of an answer.
+/// The part of a response that fits in one frame.
 #[derive(Clone, Debug)]
 #[expect(missing_docs, reason = "the variant fields are self-explanatory")]
 pub enum ResponseChunk {
-    /// Entries of the answer to a request.
+    /// A request ID and entries that respond to it.
     Entries(u32, Vec<Arc<CheckedEntry>>),
-    /// The end of the answer.
+    /// The end of the response.
     Done { request: u32, more: bool },
 }
 
 impl Node {
-    /// A node with an empty disk that does not run yet.
+    /// Creates a stopped node with an empty disk.
     #[must_use]
     pub fn new(site: Site, skew_ms: i64) -> Node {
         Node {
@@ -136,7 +136,7 @@ impl Node {
         }
     }
 
-    /// The time as this node's clocks show it.
+    /// Returns the node's clock readings at virtual time `world_us`, including skew and drift.
     #[must_use]
     pub fn now(&self, world_us: u64) -> Now {
         let drifted = i64::try_from(world_us / 1_000_000).unwrap_or(0).saturating_mul(self.drift_ppm) / 1_000;
@@ -144,7 +144,7 @@ impl Node {
         Now { mono: MonoMs(world_us / 1000), wall: WallMs(wall) }
     }
 
-    /// Starts it from its disk. `certificates` are those beside its configuration.
+    /// Starts the core from the disk. `certificates` are the peer certificates in the node's configuration.
     pub(crate) fn start(
         &mut self,
         world_us: u64,
@@ -175,13 +175,13 @@ impl Node {
         Ok(())
     }
 
-    /// What it must show after a start, worked out from its disk.
+    /// Rebuilds the oracle from the disk after a start.
     pub(crate) fn rebuild_oracle(&mut self, setup: &Setup) {
         self.oracle = ViewOracle::default();
         self.oracle.bug = setup.oracle_bug();
         self.oracle.is_rebuilding = true;
         if setup.views {
-            // In any order: views must not depend on it.
+            // Shuffle the entries, because views must not depend on arrival order.
             let mut entries = self.disk.durable().all();
             let mut rng = SimRng::new(setup.seed, &format!("{} run {}", self.site.key, self.run));
             rng.shuffle(&mut entries);
@@ -190,14 +190,14 @@ impl Node {
         self.oracle.is_rebuilding = false;
     }
 
-    /// What its core accepts, owes and asks for, while it runs.
+    /// Returns the replica, or `None` while the process is down.
     #[must_use]
     pub fn replica(&self) -> Option<&Replica> {
         self.core.as_ref().map(NodeCore::replica)
     }
 
-    /// Goes by the charter that its core has now: what that takes back is no longer shown. The number of entries that
-    /// it takes back.
+    /// Applies the core's current charter to the disk model and the oracle. Returns the number of newly retracted
+    /// entries.
     pub(crate) fn apply_charter(&mut self, setup: &Setup) -> usize {
         let Some(charter) = self.replica().map(|replica| replica.trust().charter().clone()) else { return 0 };
         let before = self.disk.durable().past_end().count();
@@ -218,7 +218,7 @@ impl Node {
         }
     }
 
-    /// The process ends at once, without a word.
+    /// Kills the process and discards all its volatile state.
     pub fn kill(&mut self) {
         self.core = None;
         self.inputs.clear();
@@ -233,8 +233,8 @@ impl Node {
         self.deferred.clear();
     }
 
-    /// Whether what the message tells of this node is the beacon or pulse that it sent last, which was looked at when
-    /// it was first sent.
+    /// Returns whether `message` contains no new beacon or pulse of this node. A repeated one was checked when it was
+    /// first sent.
     pub(crate) fn is_repeat(&mut self, message: &Message) -> bool {
         match message {
             Message::Beacon(signed) => self.last_beacon.replace(signed.signature) == Some(signed.signature),
@@ -247,13 +247,13 @@ impl Node {
         }
     }
 
-    /// Whether its process runs and is not frozen.
+    /// Returns whether the process is alive and not paused.
     #[must_use]
     pub fn is_running(&self) -> bool {
         self.core.is_some() && !self.is_paused
     }
 
-    /// Forgets what belonged to a connection.
+    /// Discards the state of the connection to `peer`.
     pub fn reset_connection(&mut self, peer: usize) {
         for lane in 0..LANES {
             self.sent_descriptors.remove(&(peer, lane));
@@ -262,7 +262,7 @@ impl Node {
         }
     }
 
-    /// Shows a durable entry, unless a revocation ends its log before it.
+    /// Applies a durable entry to the oracle, unless it lies past the end of a revoked log.
     pub(crate) fn apply_to_oracle(&mut self, entry: &CheckedEntry) {
         let (header, disk) = (entry.header(), self.disk.durable());
         if let Some((member, origin)) = disk.origin(&header.log)
@@ -272,8 +272,9 @@ impl Node {
         }
     }
 
-    /// Reads the answer to a request from the disk, within its budget, and puts it in line; gives the rows that it
-    /// could not read, which are left out.
+    /// Reads the response to `want` from the disk, within its byte budget, and queues it.
+    ///
+    /// Returns the rows that were omitted because they are corrupt.
     pub fn serve(&mut self, peer: usize, lane: usize, want: Want) -> Vec<(LogId, u64)> {
         let mut chunks = Vec::new();
         let mut unreadable = Vec::new();
@@ -309,10 +310,10 @@ impl Node {
         unreadable
     }
 
-    /// Reads strays that a peer asked for from the disk and puts them in line.
+    /// Reads the requested strays from the disk and queues the response.
     pub fn serve_strays(&mut self, peer: usize, lane: usize, request: u32, log: LogId, items: &[(u64, EntryHash)]) {
         let image = self.disk.durable();
-        // What is kept beside its log does not rot in this world.
+        // The simulator never corrupts stray rows.
         let is_readable = |(seq, hash): &&(u64, EntryHash)| {
             image.strays.contains_key(&(log, *seq, *hash))
                 || !self.disk.corrupt.contains(&(log, *seq))
@@ -325,14 +326,14 @@ impl Node {
         self.serving.entry((peer, lane)).or_default().extend(chunks.chain([done]));
     }
 
-    /// The key of the node, for checks.
+    /// Returns the node's public key.
     #[must_use]
     pub fn key(&self) -> NodeKey {
         self.site.key
     }
 }
 
-/// Has a store say that no stamp was given yet.
+/// Resets the stored HLC to zero (an injected bug).
 fn reset_hlc(store: &mut Store) {
     let state = stored_state(&store.reader()).expect("an in-memory store is readable");
     let mut commit = Commit::default();
@@ -340,13 +341,13 @@ fn reset_hlc(store: &mut Store) {
     store.commit(&commit).expect("an in-memory store has free space");
 }
 
-/// Bytes that an entry counts for in a frame.
+/// Returns the estimated size of `entry` in a frame, in bytes.
 #[must_use]
 pub fn entry_bytes(entry: &CheckedEntry) -> usize {
     entry.header().changes_len as usize + 200
 }
 
-/// Entries in groups that fit a frame.
+/// Splits `entries` into groups that each fit in one frame.
 #[must_use]
 pub fn frames_of(entries: &[Arc<CheckedEntry>]) -> Vec<Vec<Arc<CheckedEntry>>> {
     let mut groups: Vec<Vec<Arc<CheckedEntry>>> = Vec::new();
@@ -367,7 +368,7 @@ pub fn frames_of(entries: &[Arc<CheckedEntry>]) -> Vec<Vec<Arc<CheckedEntry>>> {
     groups
 }
 
-/// What a site's node starts with.
+/// Builds the core configuration for the node of `site`.
 pub(super) fn core_config(site: &Site, certificates: Vec<SignedCertificate>, seed: [u8; 32]) -> CoreConfig {
     CoreConfig {
         secret: Secret::from_seed(&site.secret),

@@ -1,4 +1,7 @@
-//! Views of a simulated node: real records, fed with whatever became durable there.
+//! View oracle: the reference model of the views that a node must show.
+//!
+//! The oracle applies every change that becomes durable on the node to production `Record` values, independently of the
+//! node's projector.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,29 +15,29 @@ use vatra_record::{ApplyOutcome, Record};
 use crate::sim::changes::DecodedChange;
 use crate::sim::injected_bugs::Bug;
 
-/// Everything that a node shows.
+/// The expected views of one node.
 #[derive(Default)]
 pub struct ViewOracle {
     records: BTreeMap<RecordId, RecordState>,
-    /// What each edit rests on, to check that nothing is shown before that.
+    /// Dependencies of each edit, for the causality check (S7).
     deps: BTreeMap<ChangeId, Vec<ChangeId>>,
-    /// Who made each edit, and of which section.
+    /// Author and section of each edit, for the authority check (S4).
     authors: BTreeMap<ChangeId, (MemberCode, SectionId)>,
-    /// A mistake in here.
+    /// The bug injected into the oracle, if any.
     pub(crate) bug: Option<Bug>,
-    /// The views are being made anew from the disk.
+    /// Whether the oracle is being rebuilt from the disk.
     pub(crate) is_rebuilding: bool,
-    /// Changes that were neither applied nor kept waiting.
+    /// Number of changes that were rejected, rather than applied or deferred.
     pub rejected: u64,
 }
 
-/// A record as a node keeps it: most have a create and no edit, and need no document.
+/// The state of one record. Most records have a create and no edits, and need no document.
 enum RecordState {
     Unedited(Arc<DecodedChange>),
     Edited(Box<Record>),
 }
 
-/// The record that a create makes.
+/// Builds a record from its create.
 fn record_from_create(create: &DecodedChange) -> Record {
     let mut record = Record::new(create.record);
     record.apply(create.authored(&create.change));
@@ -49,7 +52,7 @@ impl RecordState {
         }
     }
 
-    /// What it adds to the digest.
+    /// Returns the record's contribution to the digest.
     fn digest_item(&self) -> Option<[u8; 32]> {
         match self {
             RecordState::Unedited(create) => create.unedited.as_ref().map(|(_, item)| *item),
@@ -64,7 +67,7 @@ impl RecordState {
         }
     }
 
-    /// With a document, whatever it had.
+    /// Returns the full record, building its document first if it is unedited.
     fn edited(&mut self) -> &mut Record {
         if let RecordState::Unedited(create) = self {
             *self = RecordState::Edited(Box::new(record_from_create(create)));
@@ -77,7 +80,7 @@ impl RecordState {
 }
 
 impl ViewOracle {
-    /// Takes a change of an entry that is shown.
+    /// Applies one change of a valid, durable entry.
     pub(crate) fn apply(&mut self, decoded: &Arc<DecodedChange>) {
         let DecodedChange { id, record, author, .. } = **decoded;
         if decoded.unedited.is_some() && !self.records.contains_key(&record) {
@@ -106,7 +109,7 @@ impl ViewOracle {
         }
     }
 
-    /// Mistakes of whoever applies edits, planted to be caught.
+    /// Alters the dependencies of `edit` according to the injected bug.
     fn inject_bug(&self, edit: &mut Edit) {
         match self.bug {
             Some(Bug::DepsIgnored) => edit.deps.clear(),
@@ -118,13 +121,13 @@ impl ViewOracle {
         }
     }
 
-    /// Whether an edit came, of whatever record.
+    /// Returns whether an edit of any record has been received.
     #[must_use]
     pub fn has_edits(&self) -> bool {
         !self.deps.is_empty()
     }
 
-    /// Edits that took effect though their author may not write that section.
+    /// Returns the record and author of each applied edit whose author may not write its section.
     #[must_use]
     pub fn unauthorised_edits(&self) -> Vec<(RecordId, MemberCode)> {
         let mut unauthorised = Vec::new();
@@ -144,7 +147,7 @@ impl ViewOracle {
         unauthorised
     }
 
-    /// Changes that take effect and have events of their own.
+    /// Returns the applied changes that produce a stream event, which excludes changes of parts.
     pub fn changes_with_events(&self) -> impl Iterator<Item = ChangeId> {
         let visible = self
             .records
@@ -156,7 +159,7 @@ impl ViewOracle {
         })
     }
 
-    /// The sum over all views.
+    /// Returns the digest of all views.
     #[must_use]
     pub fn digest(&self) -> Digest {
         let mut digest = Digest::ZERO;
@@ -166,18 +169,18 @@ impl ViewOracle {
         digest
     }
 
-    /// All views.
+    /// Returns the views of all visible records.
     pub fn visible(&self) -> impl Iterator<Item = Cow<'_, View>> {
         self.records.values().filter_map(RecordState::view)
     }
 
-    /// The view of a record, if it is shown.
+    /// Returns the view of a record, if it is visible.
     #[must_use]
     pub fn view(&self, id: &RecordId) -> Option<Cow<'_, View>> {
         self.records.get(id)?.view()
     }
 
-    /// Changes that are part of a record or wait to be.
+    /// Returns the number of changes of a record, whether applied or waiting for dependencies.
     #[must_use]
     pub fn change_count(&self, id: &RecordId) -> usize {
         match self.records.get(id) {
@@ -187,7 +190,7 @@ impl ViewOracle {
         }
     }
 
-    /// Whether a change is part of a record, as its create or in one of its sections.
+    /// Returns whether `change` is applied to `record`, as its create or in one of its sections.
     #[must_use]
     pub fn applies(&self, record: &RecordId, change: &ChangeId) -> bool {
         match self.records.get(record) {
@@ -205,19 +208,19 @@ impl ViewOracle {
         edited.filter(|(_, record)| record.change_count() > 1)
     }
 
-    /// A record, if anything is known of it.
+    /// Returns a record, if any of its changes has been received.
     #[must_use]
     pub fn record(&self, id: &RecordId) -> Option<Cow<'_, Record>> {
         Some(self.records.get(id)?.record())
     }
 
-    /// Ids of records, shown or not.
+    /// Returns the IDs of all records, visible or not.
     #[must_use]
     pub fn ids(&self) -> Vec<RecordId> {
         self.records.keys().copied().collect()
     }
 
-    /// Edits that take effect though something that they rest on does not.
+    /// Returns the edits that are applied although one of their dependencies is not.
     #[must_use]
     pub fn premature(&self) -> Vec<ChangeId> {
         let effective = |record: &Record| -> BTreeSet<ChangeId> { record.derived_hashes().into_keys().collect() };

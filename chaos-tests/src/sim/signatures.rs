@@ -1,5 +1,7 @@
-//! What simulated nodes sign with when Ed25519 would only cost time: a hash keyed with the public key. Anybody
-//! could forge it; nobody in a world does, and whatever is damaged on the way does not verify.
+//! A fast stand-in for Ed25519: a hash keyed with the public key.
+//!
+//! These signatures are trivial to forge, but no simulated node forges them, and data corrupted in transit fails to
+//! verify.
 
 use std::sync::Arc;
 
@@ -7,26 +9,26 @@ use vatra_model::keys::SIGNATURE_LEN;
 use vatra_model::{InjectedScheme, NodeKey, Scheme, SignatureBytes};
 use xxhash_rust::xxh3::Xxh3;
 
-/// How close a world is to real nodes where that costs time and decides nothing.
+/// How faithfully a simulation performs the expensive steps that do not affect protocol decisions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fidelity {
-    /// Ed25519 signatures, and packed bytes on the lines.
+    /// Ed25519 signatures, and encoded, compressed frames on the links.
     Real,
-    /// Hashes for signatures, and decoded messages of an estimated size on the lines.
+    /// Keyed hashes as signatures, and decoded messages with an estimated size on the links.
     Fast,
 }
 
-/// One world in so many is [`Fidelity::Real`].
+/// One seed in this many uses [`Fidelity::Real`].
 pub const REAL_ONE_IN: u64 = 50;
 
 impl Fidelity {
-    /// What a seed gets when nobody asks for anything else.
+    /// Returns the default fidelity for `seed`.
     #[must_use]
     pub fn of(seed: u64) -> Fidelity {
         if seed.is_multiple_of(REAL_ONE_IN) { Fidelity::Real } else { Fidelity::Fast }
     }
 
-    /// What the world's nodes sign with.
+    /// Returns the signature scheme to inject into nodes, or `None` for Ed25519.
     #[must_use]
     pub fn scheme(self) -> InjectedScheme {
         match self {
@@ -36,7 +38,7 @@ impl Fidelity {
     }
 }
 
-/// Hashes keyed with the public key.
+/// A signature scheme based on XXH3, keyed with the public key.
 #[derive(Clone, Copy, Debug)]
 pub struct KeyedHash;
 

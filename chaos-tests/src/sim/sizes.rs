@@ -1,22 +1,24 @@
-//! How many bytes a message would take packed, where packing it would only cost time. Calibrated on what the
-//! packer makes of the workload; a test compares whole runs.
+//! Estimates the packed size of a message without encoding or compressing it.
+//!
+//! The constants are calibrated against the real packer on the simulator's workload. A test compares the totals of
+//! whole runs.
 
 use vatra_model::wire::{EntriesFrame, LogDescriptor, Message, Run, RunEntry, WireSlot};
 
-/// Bytes of a frame and message beside what they carry.
+/// Fixed overhead of a frame and its message, in bytes.
 const FRAME: usize = 12;
-/// A signature, a stamp and what else of an entry does not compress.
+/// Incompressible bytes per entry: the signature, the timestamp and the other header fields.
 const ENTRY: usize = 80;
-/// Log, first place and `prev` of a run.
+/// Bytes for the log ID, first sequence number and `prev` hash of a run.
 const RUN: usize = 56;
-/// Of a hundred bytes of changes, so many are left when they are packed.
+/// Compressed size of changes, as a percentage of their original size.
 const CHANGES_PERCENT: usize = 45;
-/// A log and a height.
+/// Bytes for a log ID and a height.
 const HEIGHT: usize = 20;
-/// A log, a height and a head.
+/// Bytes for a log ID, a height and a head hash.
 const HEAD: usize = 54;
 
-/// About how many bytes the packed message takes.
+/// Returns the estimated packed size of `message`, in bytes.
 #[must_use]
 pub fn packed_bytes(message: &Message) -> usize {
     FRAME

@@ -1,4 +1,4 @@
-//! Counts of a run: what happened, how much it cost, and the hash of its history.
+//! Statistics of a run: event and traffic counters, and the hash of its history.
 
 use std::collections::BTreeMap;
 
@@ -6,60 +6,60 @@ use xxhash_rust::xxh3::Xxh3;
 
 use crate::sim::event_log::EventLog;
 
-/// What is counted.
+/// The counters of one run.
 #[derive(Clone, Debug, Default)]
 pub struct Tally {
-    /// Messages on lines, by kind.
+    /// Messages sent, by kind.
     pub messages: Counts,
-    /// Copies of entries that came over links.
+    /// Copies of entries received over links.
     pub copies: u64,
-    /// Of these, as answers to requests.
+    /// Copies that arrived in responses.
     pub fetched: u64,
-    /// Of these copies, as answers that nobody asked for: what lies beyond a gap that nobody can fill.
+    /// Copies that arrived in unsolicited responses, which carry entries beyond a gap that no node can fill.
     pub unsolicited: u64,
-    /// Entries that became durable at a node that did not write them.
+    /// Entries that became durable at a node other than their origin.
     pub deliveries: u64,
-    /// Bytes of these entries.
+    /// Total size of the delivered entries, in bytes.
     pub delivered_bytes: u64,
-    /// Entries that became durable at the node that wrote them.
+    /// Entries that became durable at their origin.
     pub written: u64,
-    /// Bytes of frames, compressed.
+    /// Total packed size of all frames sent, in bytes.
     pub frame_bytes: u64,
-    /// The same of frames that carry no entries.
+    /// Total packed size of control frames, which carry no entries, in bytes.
     pub control_bytes: u64,
-    /// Publications that were acknowledged.
+    /// Writes that were acknowledged.
     pub acknowledged: u64,
-    /// Publications that were refused.
+    /// Writes that were rejected.
     pub rejection: u64,
-    /// Frames that did not open, by reason.
+    /// Frames that failed to decode or verify, by reason.
     pub rejected_frames: BTreeMap<String, u64>,
-    /// Frames that were delivered a second time.
+    /// Frames that were delivered twice.
     pub duplicates: u64,
-    /// Frames lost with their connection.
+    /// Frames lost when their connection closed.
     pub lost: u64,
-    /// Pushes that found their lane full.
+    /// Pushes dropped because their lane was full.
     pub shed: u64,
-    /// Forks that nodes learned of, each node's first or lower place counted.
+    /// Fork detections. A node counts a log's first fork, and each later one at a lower sequence number.
     pub forks: u64,
-    /// Connections that were made.
+    /// Connections established.
     pub connections: u64,
-    /// Crashes, and those that lost a batch.
+    /// Node crashes.
     pub crashes: u64,
-    /// Batches being written that crashes took.
+    /// Unsynced batches lost in crashes.
     pub lost_batches: u64,
-    /// Events of the queue that were handled.
+    /// Simulation events processed.
     pub events: u64,
-    /// Faults that bit, by name, as the methods of the world count them.
+    /// Number of times that each injected fault took effect, by name.
     pub fault_counts: BTreeMap<&'static str, u64>,
 }
 
-/// Counts of a few names, most of which are met again and again.
+/// Counters for a small set of frequently repeated names.
 #[derive(Clone, Default)]
 pub struct Counts(Vec<(&'static str, u64)>);
 
 impl Counts {
     fn add(&mut self, name: &'static str) {
-        // Mostly the very same text, which need not be read.
+        // Names are usually the same static string, so compare pointers before contents.
         let index = self.0.iter().position(|(known, _)| std::ptr::eq(*known, name) || *known == name);
         match index {
             Some(index) => self.0[index].1 += 1,
@@ -83,59 +83,59 @@ impl std::fmt::Debug for Counts {
 }
 
 impl Tally {
-    /// Counts a message.
+    /// Counts a message of the given kind.
     pub fn message(&mut self, kind: &'static str) {
         self.messages.add(kind);
     }
 
-    /// Counts a fault that bit.
+    /// Counts one occurrence of `fault` taking effect.
     pub fn count_fault(&mut self, fault: &'static str) {
         self.count_faults(fault, 1);
     }
 
-    /// Counts a fault that bit several times.
+    /// Counts `times` occurrences of `fault` taking effect.
     pub fn count_faults(&mut self, fault: &'static str, times: u64) {
         if times > 0 {
             *self.fault_counts.entry(fault).or_insert(0) += times;
         }
     }
 
-    /// How often a fault bit.
+    /// Returns how often `fault` took effect.
     #[must_use]
     pub fn fault_count(&self, fault: &str) -> u64 {
         self.fault_counts.get(fault).copied().unwrap_or(0)
     }
 
-    /// Messages of a kind.
+    /// Returns the number of messages of the given kind.
     #[must_use]
     pub fn messages_of(&self, kind: &str) -> u64 {
         self.messages.of(kind)
     }
 
-    /// Messages of all kinds.
+    /// Returns the number of messages of all kinds.
     #[must_use]
     pub fn messages_total(&self) -> u64 {
         self.messages.sum()
     }
 
-    /// Copies of entries for each that somebody got.
+    /// Returns the average number of copies received per delivered entry.
     #[must_use]
     pub fn copies_per_delivery(&self) -> f64 {
-        // Counts stay far below 2^52.
+        // The conversions are exact, because counts stay far below 2^52.
         self.copies as f64 / (self.deliveries.max(1)) as f64
     }
 }
 
-/// A hash over everything that happened, in order: equal for equal runs. It tells runs apart, no more.
+/// A running hash of all events, in order. Identical runs have identical hashes. The hash is not cryptographic.
 #[derive(Clone, Default)]
 pub struct History {
     hash: Xxh3,
-    /// Everything that went into the hash, if somebody wants to read it.
+    /// The hashed events, if recording is enabled.
     pub log: Option<EventLog>,
 }
 
 impl History {
-    /// Adds what happened.
+    /// Adds an event to the hash, and to the event log if recording is enabled.
     pub fn record(&mut self, at: u64, node: usize, payload: &[u8]) {
         let mut head = [0; 24];
         head[..8].copy_from_slice(&at.to_le_bytes());
@@ -148,7 +148,7 @@ impl History {
         }
     }
 
-    /// The hash so far.
+    /// Returns the current hash in hexadecimal.
     #[must_use]
     pub fn hash(&self) -> String {
         hex::encode(self.hash.digest128().to_be_bytes())

@@ -1,4 +1,4 @@
-//! What people at a node do: new alerts of all classes, edits of alerts that they see, answers to others'.
+//! Workload generator: new alerts of all classes, edits of visible alerts, and responses to other members' alerts.
 
 use vatra_model::draft::{AlertDraft, AlertPatch, ResponseDraft, SetPatch};
 use vatra_model::schema::alert_elements::Indicator;
@@ -10,7 +10,7 @@ use vatra_node::core::local::LocalOp;
 use crate::sim::oracle::ViewOracle;
 use crate::sim::rng::SimRng;
 
-/// A new alert of this class.
+/// Returns an operation that creates an alert of `class`, with `number` in its title.
 #[must_use]
 pub fn alert(rng: &mut SimRng, member: MemberCode, class: Class, number: u64) -> LocalOp {
     let severity = match class {
@@ -26,7 +26,7 @@ pub fn alert(rng: &mut SimRng, member: MemberCode, class: Class, number: u64) ->
     LocalOp::Create { create: Box::new(create), parts: Vec::new(), class }
 }
 
-/// A new alert with so many indicators, and its parts.
+/// Returns an operation that creates an alert with the given number of `indicators`, together with its parts.
 #[must_use]
 pub fn large_alert(rng: &mut SimRng, member: MemberCode, indicators: usize) -> LocalOp {
     let mut draft =
@@ -36,7 +36,7 @@ pub fn large_alert(rng: &mut SimRng, member: MemberCode, indicators: usize) -> L
     LocalOp::Create { create: Box::new(creates.alert), parts: creates.parts, class: Class::Routine }
 }
 
-/// Indicators that somebody adds to an alert and takes out of it.
+/// Returns an edit that adds the indicators numbered `added` and removes the indicator numbered `removed`.
 #[must_use]
 pub fn change_indicators(record: RecordId, added: std::ops::Range<usize>, removed: usize) -> LocalOp {
     let indicators = SetPatch::Change { add: added.map(indicator).collect(), remove: vec![indicator(removed).iid] };
@@ -48,13 +48,13 @@ fn indicator(number: usize) -> Indicator {
     Indicator { iid: format!("i{number}"), kind: "domain".to_owned(), value, ..Indicator::default() }
 }
 
-/// A class as people choose it.
+/// Returns a uniformly random class.
 #[must_use]
 pub fn class(rng: &mut SimRng) -> Class {
     *rng.pick(&Class::ALL).expect("the list of classes is not empty")
 }
 
-/// Whatever somebody at this node does next: an alert, or an edit of one that is shown there.
+/// Returns a random operation: a new alert, or an edit of an alert that is visible in `views`.
 #[must_use]
 pub fn any(rng: &mut SimRng, member: MemberCode, views: &ViewOracle, number: u64) -> LocalOp {
     let seen = views.ids();
@@ -67,8 +67,10 @@ pub fn any(rng: &mut SimRng, member: MemberCode, views: &ViewOracle, number: u64
     })
 }
 
-/// An edit of the core by its owner, an answer by anybody else; `None` of what is no alert. Whether the owner cancels it is
-/// left to chance unless that is said.
+/// Returns a random edit of the alert's core section if `member` is one of its writers, and a response otherwise.
+///
+/// `cancels` forces or rules out a cancellation; `None` leaves the choice to `rng`. Returns `None` if `record` is not a
+/// visible alert.
 #[must_use]
 pub fn edit(
     rng: &mut SimRng,

@@ -1,4 +1,4 @@
-//! The world: nodes, links and the queue of what happens next.
+//! The discrete-event simulation: nodes, links and the event loop that advances virtual time.
 
 pub(crate) mod connections;
 mod control;
@@ -30,50 +30,50 @@ use crate::sim::tally::{History, Tally};
 use crate::sim::world::links::{Link, Links};
 use crate::sim::world::queue::Queue;
 
-/// Who is linked with whom.
+/// The shape of the link graph.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Topology {
-    /// Everybody with everybody.
+    /// Every node is linked to every other.
     Full,
-    /// Each with the next.
+    /// Each node is linked to the next.
     Line,
-    /// A line whose ends meet.
+    /// A line whose ends are linked.
     Ring,
-    /// Everybody with the first.
+    /// Every node is linked to node 0 only.
     Star,
-    /// A ring with chords by chance, so that a node has about so many links.
+    /// A ring with random chords, with approximately this average degree.
     Sparse(u64),
 }
 
-/// What a world is made of.
+/// The parameters of a simulation.
 #[derive(Clone, Debug)]
 pub struct Setup {
-    /// Everything that looks random comes from it.
+    /// The seed from which all randomness derives.
     pub seed: u64,
-    /// How many nodes, one for each member.
+    /// Number of nodes, one per member.
     pub nodes: usize,
-    /// Their links.
+    /// The link graph.
     pub topology: Topology,
-    /// What all links are like.
+    /// Initial latency, bandwidth and fault rates of all links.
     pub shape: Shape,
-    /// What links cost.
+    /// Default cost class of the links.
     pub cost: Cost,
-    /// Time that a durable write takes, from and to, in microseconds.
+    /// Minimum and maximum latency of a disk sync, in microseconds.
     pub sync_us: (u64, u64),
-    /// Wall clocks are wrong by up to so much, in milliseconds.
+    /// Maximum initial skew of a wall clock in either direction, in milliseconds.
     pub skew_ms: u64,
-    /// Make views and digests; without, only logs are compared.
+    /// Whether the oracle computes views and digests. If not, only logs are compared.
     pub views: bool,
-    /// Real signatures and bytes, or cheap ones.
+    /// Whether signatures and frame encoding are real or approximated.
     pub fidelity: Fidelity,
-    /// Bytes of entries of one origin that a disk may hold; `None` = not looked at.
+    /// Maximum bytes of entries from one origin on a disk (R2), or `None` to skip the check.
     pub origin_bytes_max: Option<u64>,
-    /// A mistake to be caught; takes effect with the feature `planted` only.
+    /// The injected bug, if any. It takes effect only with the `planted` feature.
     pub bug: Option<Bug>,
 }
 
 impl Setup {
-    /// So many nodes, linked with each other over good lines.
+    /// Returns the default setup: a full mesh of `nodes` nodes with fault-free links.
     #[must_use]
     pub fn new(seed: u64, nodes: usize) -> Setup {
         Setup {
@@ -92,7 +92,7 @@ impl Setup {
     }
 }
 
-/// Something that will happen.
+/// A scheduled event. `number` identifies a connection and `run` a process run, so that stale events can be ignored.
 #[derive(Debug)]
 pub(crate) enum Event {
     Tick { node: usize },
@@ -108,29 +108,29 @@ pub(crate) enum Event {
     Repair { node: usize, run: u64 },
 }
 
-/// A whole world.
+/// A running simulation.
 pub struct World {
-    /// What it was made of.
+    /// The parameters of the simulation.
     pub setup: Setup,
-    /// Its members.
+    /// The members and their charter.
     pub federation: Federation,
-    /// Its nodes.
+    /// The nodes, by index.
     pub nodes: Vec<Node>,
-    /// What was counted.
+    /// Event and traffic counters.
     pub tally: Tally,
-    /// How long deliveries took.
+    /// Replication latency samples.
     pub latencies: Latencies,
-    /// What the cores noted, by node.
+    /// The events that the replicas reported, each with the index of its node.
     pub replica_events: Vec<(usize, ReplicaEvent)>,
-    /// What must not happen and did.
+    /// Messages that describe the invariant violations found so far.
     pub violations: Vec<String>,
-    /// Every entry that the core of its own node ever signed, by place.
+    /// Hashes of all entries that an origin ever signed, by log and sequence number.
     pub ledger: BTreeMap<(LogId, u64), BTreeSet<EntryHash>>,
-    /// What the invariants remember.
+    /// The state of the invariant checkers.
     pub monitor: Monitor,
-    /// Nodes that share a key.
+    /// Indices of the nodes that share each cloned key.
     pub(crate) twins: BTreeMap<NodeKey, Vec<usize>>,
-    /// Nodes that hold a valid key and do as they like.
+    /// Byzantine nodes, by index.
     pub(crate) hostile: BTreeMap<usize, HostileNode>,
     pub(crate) index: BTreeMap<NodeKey, usize>,
     pub(crate) links: Links,
@@ -143,17 +143,18 @@ pub struct World {
     pub(crate) fault_rng: SimRng,
     pub(crate) packer: Packer,
     pub(crate) op_count: u64,
-    /// Acknowledged on a store that was replaced since, and held elsewhere then.
+    /// Acknowledged entries that their node lost while another node stored them. They must still replicate everywhere
+    /// (S1).
     pub(crate) recoverable: BTreeSet<(LogId, u64, EntryHash)>,
-    /// Copies of stores from earlier runs.
+    /// Backups from earlier process runs, by node.
     pub(crate) backups: BTreeMap<usize, crate::sim::disk::Backup>,
 }
 
-/// Notes and violations that are kept.
+/// Maximum number of replica events, and of violations, that are recorded.
 const RECORDED_MAX: usize = 20_000;
 
 impl World {
-    /// A running world.
+    /// Creates a world and starts all its nodes.
     #[must_use]
     pub fn new(setup: Setup) -> World {
         let federation = Federation::new("simulated", setup.seed, setup.nodes);
@@ -161,7 +162,8 @@ impl World {
         World::with_sites(setup, federation, sites)
     }
 
-    /// A running world of nodes that may be of several federations; each has its own charter.
+    /// Creates a world from `sites` and starts all its nodes. Each site has its own charter, so they may belong to
+    /// different federations.
     #[must_use]
     pub fn with_sites(setup: Setup, federation: Federation, sites: Vec<Site>) -> World {
         let mut clocks = SimRng::new(setup.seed, "clocks");
@@ -224,25 +226,25 @@ impl World {
         all.filter(linked).collect()
     }
 
-    /// Milliseconds since the start.
+    /// Returns the virtual time since the start, in milliseconds.
     #[must_use]
     pub fn now_ms(&self) -> u64 {
         self.now_us / 1000
     }
 
-    /// Microseconds since the start.
+    /// Returns the virtual time since the start, in microseconds.
     #[must_use]
     pub fn now_us(&self) -> u64 {
         self.now_us
     }
 
-    /// Hash of everything that happened so far.
+    /// Returns the hash of all events so far.
     #[must_use]
     pub fn history_hash(&self) -> String {
         self.history.hash()
     }
 
-    /// Lets time pass.
+    /// Runs the simulation for `ms` milliseconds of virtual time.
     pub fn run_for(&mut self, ms: u64) {
         let end = self.now_us + ms * 1000;
         while self.queue.next_at().is_some_and(|at| at <= end) {
@@ -251,7 +253,9 @@ impl World {
         self.now_us = end;
     }
 
-    /// Lets time pass until something holds; says after how many milliseconds, or `None` when it did not.
+    /// Runs the simulation until `condition` is true, polling it every 20 virtual milliseconds.
+    ///
+    /// Returns the elapsed milliseconds, or `None` if the condition is still false after `ms_max`.
     pub fn run_until(&mut self, ms_max: u64, mut condition: impl FnMut(&World) -> bool) -> Option<u64> {
         const POLL_MS: u64 = 20;
         let start = self.now_ms();
@@ -290,13 +294,14 @@ impl World {
     }
 
     fn tick(&mut self, node: usize) {
+        // A tick that was rescheduled stays in the queue. Ignore it unless it is the current one.
         if self.nodes[node].tick_at == Some(self.now_us) && !self.nodes[node].is_paused {
             self.nodes[node].tick_at = None;
             self.inbox.push_back((node, Input::Tick));
         }
     }
 
-    /// Hands waiting inputs to their cores and does what follows.
+    /// Delivers the inputs in the inbox to their cores, and runs a round on each node that is not waiting for a sync.
     pub(crate) fn drain(&mut self) {
         while let Some((index, input)) = self.inbox.pop_front() {
             let node = &mut self.nodes[index];
@@ -321,7 +326,7 @@ impl World {
         self.queue.push(at.max(self.now_us), event);
     }
 
-    /// Notes what must not happen.
+    /// Records an invariant violation, prefixed with the virtual time.
     pub(crate) fn violation(&mut self, message: String) {
         if self.violations.len() < RECORDED_MAX {
             self.violations.push(format!("{} ms: {message}", self.now_ms()));
@@ -340,11 +345,13 @@ impl World {
     }
 }
 
-/// The seeds of a test: the one that `VATRA_SIM_SEED` asks for, else `first` and so many after it, or so many
-/// times as many as `VATRA_SIM_MORE` says.
+/// Returns the seeds that a test should run: `count` consecutive seeds starting at `first`.
+///
+/// `VATRA_SIM_MORE` multiplies `count`, and `VATRA_SIM_SEED` selects a single seed instead.
 ///
 /// # Panics
-/// If a variable is set and not a number.
+///
+/// Panics if either variable is set to a value that is not an unsigned integer.
 #[must_use]
 pub fn seeds(first: u64, count: u64) -> Vec<u64> {
     let env_number = |name: &str| {

@@ -1,6 +1,8 @@
-//! No byte of a peer, a caller or a file reaches Automerge's parser: it can be made to hang, to exhaust memory or to
-//! abort the process by a few of them. Records are derived from typed changes; the parser reads nothing but what this
-//! node saved itself, under the store's checksum.
+//! Trust boundary around Automerge: no bytes from a peer, a client or a file reach its parser.
+//!
+//! A few crafted bytes can make the parser hang, exhaust memory or abort the process. Records are therefore derived
+//! from typed changes, and the parser reads only documents that the node saved itself, protected by the store's
+//! checksum.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -15,7 +17,7 @@ use vatra_model::wire::Message;
 use vatra_model::{Entry, codec};
 use vatra_record::Record;
 
-/// Everything in Automerge's interface that takes bytes apart, or takes in what another document holds.
+/// The items in Automerge's API that parse bytes or merge in the contents of another document.
 const PARSERS: &[&str] = &[
     "load(",
     "load_with(",
@@ -86,7 +88,7 @@ fn automerge_is_used_in_one_file_and_parses_once() {
         })
         .filter(|(_, count)| *count > 0)
         .collect();
-    // The second takes a change that the line before made on a fork of the same document.
+    // The second call applies a change that the preceding line made on a fork of the same document.
     assert_eq!(calls, [("load_unverified_heads(", 1), ("apply_changes(", 1)]);
     assert!(
         !document.contains("fn from") || document.matches("fn from(").count() == 1,
@@ -100,8 +102,8 @@ fn only_locally_saved_records_are_loaded() {
     let calling = |name: &str| -> Vec<PathBuf> {
         sources.iter().filter(|(_, code)| code.contains(name)).map(|(path, _)| path.clone()).collect()
     };
-    assert_eq!(calling("Document::load("), [Path::new("crates/vatra-record/src/saved.rs")]);
-    // The node reads records from its document rows; the fuzzer damages records that it saved itself.
+    assert_eq!(calling("Document::load("), [Path::new("crates/vatra-record/src/snapshot.rs")]);
+    // The node loads records from its document rows, and the fuzzer loads corrupted copies of records that it saved.
     let loading = calling("Record::load(");
     assert_eq!(
         loading,
@@ -110,19 +112,19 @@ fn only_locally_saved_records_are_loaded() {
     );
     let (_, views) =
         sources.iter().find(|(path, _)| path.ends_with("vatra-projection/src/views/documents.rs")).unwrap();
-    assert_eq!(views.matches("DocumentRow::read(").count(), 1);
+    assert_eq!(views.matches("DocumentRow::decode(").count(), 1);
     assert!(
         views.contains("snapshot.document(record)"),
         "rows must come from the store, which verifies their checksums"
     );
-    let (_, saved) = sources.iter().find(|(path, _)| path.ends_with("vatra-record/src/saved.rs")).unwrap();
+    let (_, saved) = sources.iter().find(|(path, _)| path.ends_with("vatra-record/src/snapshot.rs")).unwrap();
     assert!(
         saved.contains("catch_unwind(AssertUnwindSafe(|| load(saved)))"),
         "loading a corrupt document can panic, so the panic must be caught"
     );
 }
 
-/// A chunk as Automerge reads it: magic, checksum, type, length, body.
+/// Builds an Automerge chunk: magic number, checksum, type, length and body.
 fn chunk(kind: u8, body: &[u8]) -> Vec<u8> {
     let mut length = Vec::new();
     let mut rest = body.len();
@@ -135,7 +137,7 @@ fn chunk(kind: u8, body: &[u8]) -> Vec<u8> {
     [&[0x85, 0x6f, 0x4a, 0x83][..], &Sha256::digest(&content)[..4], &content].concat()
 }
 
-/// A change of a few bytes that claims ten million operations by one run of its action column.
+/// Builds a change of a few bytes whose run-length encoded action column claims ten million operations.
 fn operations_bomb() -> Vec<u8> {
     let head = [&[0, 16][..], &[7; 16], &[1, 1, 0, 0, 0]].concat();
     let run = [0x80, 0xad, 0xe2, 0x04, 0x01];
@@ -154,7 +156,7 @@ fn automerge_chunks_are_rejected_or_treated_as_text() {
     let begin = Instant::now();
     for chunk in hostile_chunks() {
         assert!(Change::decode(&chunk).is_err(), "as a change");
-        // As a value: CBOR text must be UTF-8, byte strings are no values.
+        // As a value: CBOR text must be UTF-8, and byte strings are not valid values.
         let as_value = |head: &[u8]| {
             let mut bytes = vec![0xa3, 0x00, 0x01, 0x01, 0x50];
             bytes.extend_from_slice(&[9; 16]);
@@ -167,7 +169,7 @@ fn automerge_chunks_are_rejected_or_treated_as_text() {
         assert!(Packer::new().unpack(&chunk, FRAME_INFLATED_BYTES_MAX).is_err(), "as a frame");
         assert!(Entry::decode_changes(&chunk, 1).is_err(), "as the changes of an entry");
         assert!(Record::load(&chunk).is_err(), "as a stored record");
-        // As a text it is a text: nothing looks into it.
+        // As text, the chunk is opaque and is never parsed.
         let text: String = chunk.iter().map(|byte| char::from(*byte)).collect();
         let op = Op::Set { field: "title".into(), value: Value::Text(text.clone()) };
         let edit = vatra_model::change::Edit {

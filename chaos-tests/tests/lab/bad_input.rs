@@ -1,4 +1,4 @@
-//! Bad input over HTTP and on the command line: a clear refusal, and nothing changes.
+//! Invalid input over HTTP and on the command line is rejected with a clear error and changes no state.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -10,7 +10,7 @@ use chaos_tests::lab::{Lab, LabConfig};
 use serde_json::{Value, json};
 use ureq::http::Method;
 
-/// A valid alert with some fields changed; null takes a field away.
+/// Returns a valid alert with the fields in `changes` replaced. A null value removes the field.
 fn alert_with(changes: Value) -> String {
     let mut alert = json!({
         "kind": "incident", "title": "A title", "severity": "minor", "sectors": ["energy"], "tlp": "green",
@@ -34,7 +34,7 @@ fn http_rejects_invalid_input_and_names_field() -> anyhow::Result<()> {
     let (alert, response) = (format!("/api/v1/alerts/{id}"), format!("/api/v1/alerts/{id}/response"));
     let deep = format!("{}1{}", "[".repeat(5_000), "]".repeat(5_000));
 
-    // Method, path, body, a word that the problem must contain.
+    // Each case is a method, a path, a body and a word that the problem document must contain.
     let post = Method::POST;
     let drafts: Vec<(String, &str)> = vec![
         (alert_with(json!({"title": null})), "title"),
@@ -113,7 +113,7 @@ fn http_rejects_invalid_input_and_names_field() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A caller that sends all it has before it reads must still learn why it was refused.
+/// A client that sends its whole body before reading must still receive the error response.
 #[test]
 fn oversized_body_receives_413() -> anyhow::Result<()> {
     let lab = Lab::running(&LabConfig::of(&["UA"]))?;
@@ -193,7 +193,7 @@ fn node_survives_malformed_http() -> anyhow::Result<()> {
     ] {
         let mut socket = TcpStream::connect(lab.node(0).api())?;
         socket.set_read_timeout(Some(Duration::from_millis(300)))?;
-        // The node may close while we still write: that is an answer, too.
+        // The node may close the connection during the write, which is a valid reaction.
         let _closed = socket.write_all(bytes);
         let mut response = [0; 512];
         let _closed = socket.read(&mut response);

@@ -1,4 +1,4 @@
-//! A chaos tester runs scenarios on real processes: the smoke set, a verdict that is judged again, and Ctrl-C.
+//! End-to-end tests of `vatra-chaos` on real processes: smoke scenarios, rechecking a recorded history, and Ctrl-C.
 
 use std::fs;
 use std::path::Path;
@@ -8,7 +8,9 @@ use std::time::{Duration, Instant};
 use chaos_tests::scenario::netns::Injector;
 use rustix::process::{Pid, Signal, kill_process};
 
-/// The scenario's file, with three members at work around some steps; `None` if this machine cannot run it.
+/// Writes a scenario with three members, a workload and `steps`, and returns the command that runs it.
+///
+/// Returns `None` if this host lacks a required fault injector.
 fn scenario(dir: &Path, needs: &[Injector], steps: &str) -> Option<Command> {
     if let Err(remedy) = [Injector::Namespaces].iter().chain(needs).try_for_each(|injector| injector.probe()) {
         eprintln!("skipped: {remedy}");

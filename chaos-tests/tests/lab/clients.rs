@@ -1,6 +1,7 @@
-//! Programs that know the API from its description alone: schemathesis sends what the description allows and forbids, and
-//! a generated client does the work of a desk. A browser does it on the console. `make test` installs all of them; without
-//! them these tests say so and pass.
+//! Third-party clients that know the API only from its OpenAPI document, and the console in a browser.
+//!
+//! Schemathesis sends valid and invalid requests, and a generated client runs a duty desk workflow. `make test`
+//! installs the tools. Without them, these tests print a notice and pass.
 
 use std::fs;
 use std::process::Command;

@@ -1,4 +1,4 @@
-//! Clocks that are wrong by decades, as those of machines whose battery is dead.
+//! Wall clocks that are wrong by decades, as on a host with a dead clock battery.
 
 use std::path::Path;
 
@@ -9,10 +9,10 @@ use serde_json::Value;
 
 const SECONDS_MAX: u64 = 30;
 
-/// Debian's package `faketime` has it.
+/// Path of libfaketime, from the Debian package `faketime`.
 const FAKETIME: &str = "/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1";
 
-/// Two members, the second of which has a clock of its own; `None` without the library that does it.
+/// Starts two members, the second with the fake time `clock`. Returns `None` if libfaketime is not installed.
 fn lab_with_clock(clock: &str) -> anyhow::Result<Option<Lab>> {
     if !Path::new(FAKETIME).exists() {
         println!("skipped: {FAKETIME} not found; install the Debian package faketime");

@@ -1,4 +1,4 @@
-//! Erasing, pruning and the audit log at real nodes.
+//! Erasure, pruning and the audit log on real nodes.
 
 use std::fs;
 use std::path::Path;
@@ -15,7 +15,7 @@ pub(crate) fn alert(title: &str) -> Value {
     json!({"kind": "outage", "title": title, "severity": "extreme", "sectors": ["energy"], "tlp": "green"})
 }
 
-/// Runs a command that must succeed, and gives its JSON. Words are split at spaces.
+/// Runs a CLI command, split at spaces, expects it to succeed, and returns its JSON output.
 pub(crate) fn vatra(lab: &Lab, node: usize, command: &str) -> Result<Value> {
     lab.cli(node).run(command.split(' ').chain(["--json"]))?.expect_code(0)?.json()
 }
@@ -28,7 +28,7 @@ fn files_contain(path: &Path, bytes: &[u8]) -> bool {
     }
 }
 
-/// The end of the last entry in a stopped node's only log, packed as its files have it.
+/// Returns the last 32 bytes of the newest entry in a stopped node's only log, in its compressed on-disk form.
 fn last_entry(store: &Path) -> Result<Vec<u8>> {
     let store = vatra_store::Store::open(store, vatra_store::OpenOptions::default())?;
     let row = store.reader().snapshot()?.stream_before(None, 1)?.rows[0];
@@ -47,7 +47,7 @@ fn erased_alert_is_removed_everywhere_and_stays_erased_after_restore() -> Result
     lab.node_mut(PL).stop()?;
     let (backup, stored) = (lab.dir().join("backup"), last_entry(&lab.node(PL).dir().join("store"))?);
     vatra(&lab, PL, &format!("node backup --to {}", backup.display()))?;
-    // The journal has the entry as it is, the engine compresses it later: both forms must go.
+    // The journal stores the entry uncompressed and the engine compresses it later. Both forms must be erased.
     let forms = [b"Home address of the dispatcher".as_slice(), &stored];
     lab.wait_until(30, "both forms on disk", || Ok(forms.iter().all(|form| files_contain(lab.node(LT).dir(), form))))?;
     lab.client(LT).respond(&id, &json!({"note": "We know the dispatcher"}))?;
@@ -56,7 +56,7 @@ fn erased_alert_is_removed_everywhere_and_stays_erased_after_restore() -> Result
     vatra(&lab, UA, &format!("erase {id} --reason personal"))?;
     let status = |lab: &Lab| vatra(lab, UA, &format!("erase status {id}"));
     lab.wait_until(30, "two receipts", || {
-        status(&lab).map(|status| status["confirmed"] == 2 && status.to_string().contains("PL out of reach since"))
+        status(&lab).map(|status| status["confirmed"] == 2 && status.to_string().contains("PL unreachable since"))
     })?;
     let stream = lab.client(LT).follow(chaos_tests::lab::Start::First)?;
     stream.wait(30, "the retraction", |events| format!("{events:?}").contains("vatra.alert.retracted"))?;
@@ -67,13 +67,14 @@ fn erased_alert_is_removed_everywhere_and_stays_erased_after_restore() -> Result
     lab.start(PL)?;
     lab.wait_until(30, "three receipts", || Ok(status(&lab)?["confirmed"] == 3))?;
     for node in [UA, LT, PL] {
-        lab.wait_until(60, "compaction", || Ok(lab.node(node).log()?.contains("the store was compacted")))?;
+        lab.wait_until(60, "compaction", || Ok(lab.node(node).log()?.contains("compacted store")))?;
         lab.node_mut(node).kill()?;
         assert!(!forms.iter().any(|form| files_contain(lab.node(node).dir(), form)));
         vatra(&lab, node, "fsck")?;
     }
 
-    // On the same machine the list beside the fence knows; a new one has to hear it.
+    // On the same host, the erasure list next to the fence survives a restore. A new host must learn of the erasure
+    // from peers.
     for is_new_host in [false, true] {
         vatra(&lab, PL, &format!("node restore --from {}", backup.display()))?;
         if is_new_host {
@@ -81,7 +82,7 @@ fn erased_alert_is_removed_everywhere_and_stays_erased_after_restore() -> Result
         }
         lab.start(PL)?;
         assert_eq!(lab.client(PL).has_alert(&id)?, is_new_host);
-        assert!(lab.client(PL).status()?.to_string().contains("may serve records that were erased"));
+        assert!(lab.client(PL).status()?.to_string().contains("may serve records that have been erased"));
         lab.node_mut(PL).stop()?;
     }
     lab.start_all()?;

@@ -1,4 +1,4 @@
-//! Exercises at real nodes.
+//! Exercises on real nodes.
 
 use anyhow::Result;
 use chaos_tests::lab::{Lab, LabConfig, Start, Topology};
@@ -11,7 +11,7 @@ const UA: usize = 0;
 const PL: usize = 1;
 const LT: usize = 2;
 
-/// UA and LT play, and PL relays between them.
+/// Starts an exercise between UA and LT. PL relays between them without taking part.
 fn lab_with_exercise() -> Result<Lab> {
     let lab = Lab::running(&LabConfig::of(&["UA", "PL", "LT"]).with_topology(Topology::Line))?;
     vatra(&lab, UA, "exercise start lantern --members LT --until 1h")?;

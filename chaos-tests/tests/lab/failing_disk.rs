@@ -1,5 +1,5 @@
-//! Disks that take no writes: writes are refused with the reason, everything else goes on, also after a restart, and it
-//! ends by itself.
+//! Disks that reject writes. The node rejects writes with the reason and keeps serving, even after a restart, and
+//! recovers automatically.
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -14,14 +14,15 @@ use serde_json::Value;
 
 const SECONDS_MAX: u64 = 20;
 
-/// Processes take over the limits of the one that starts them, so the tests of this file go one by one.
+/// Serialises the tests in this file, because child processes inherit the resource limits of their parent.
 fn serialise_tests() -> MutexGuard<'static, ()> {
     static LOCK: Mutex<()> = Mutex::new(());
     LOCK.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Lets a process write to files, or not one byte; `None` is this process. Any user may do so to his own, and raise the
-/// limit again.
+/// Allows or forbids all file writes of a process through `RLIMIT_FSIZE`. `None` selects the current process.
+///
+/// Lowering and restoring the soft limit of one's own processes needs no privileges.
 fn set_writable(pid: Option<u32>, is_allowed: bool) -> anyhow::Result<()> {
     let pid =
         pid.map(|pid| Pid::from_raw(i32::try_from(pid)?).context("the process ID must be positive")).transpose()?;
@@ -31,7 +32,7 @@ fn set_writable(pid: Option<u32>, is_allowed: bool) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// What node 1 knows of the one node of a member.
+/// Returns the status that node 1 reports for the only node of `member`.
 fn peer_status(lab: &Lab, member: &str) -> anyhow::Result<Value> {
     let status = lab.client(1).status()?;
     let members = status["members"].as_array().context("members")?;
@@ -39,7 +40,7 @@ fn peer_status(lab: &Lab, member: &str) -> anyhow::Result<Value> {
     Ok(member["nodes"][0].clone())
 }
 
-/// What must hold at node 0 while its disk takes no writes.
+/// Checks the behaviour of node 0 while its disk rejects writes.
 fn check_read_only(lab: &Lab, corpus: &Corpus, count: &str, status: u16) -> anyhow::Result<()> {
     let client = lab.client(0);
     let rejected = client.post("/api/v1/alerts", &corpus.alert(900_000))?;
@@ -69,7 +70,7 @@ fn node_with_unwritable_disk_keeps_serving_across_restarts() -> anyhow::Result<(
         check_read_only(&lab, &corpus, &first.id, 507)?;
     }
     assert_eq!(follower.ended(), None, "the stream ended");
-    // It comes to a node that cannot keep it: that one asks for it again later.
+    // Node 0 cannot store this alert now, so it must request it again later.
     let elsewhere = lab.client(1).publish(&corpus.alert(2))?;
 
     for _ in 0..2 {
@@ -102,7 +103,7 @@ fn node_with_unwritable_disk_keeps_serving_across_restarts() -> anyhow::Result<(
     Ok(())
 }
 
-/// A folder mounted over itself, so that it alone can be read-only; undone with this value.
+/// A directory bind-mounted over itself, so that it can be made read-only on its own. Unmounted on drop.
 struct BindMount(PathBuf);
 
 impl BindMount {
@@ -121,7 +122,7 @@ impl BindMount {
 
 impl Drop for BindMount {
     fn drop(&mut self) {
-        // Lazily: the node may still hold files there.
+        // Unmount lazily, because the node may still have files open.
         let _ = Command::new("umount").arg("-l").arg(&self.0).status();
     }
 }
@@ -147,7 +148,7 @@ fn node_starts_on_read_only_mount_and_recovers_after_remount() -> anyhow::Result
     };
     let lock = lab.node(0).dir().join("store/LOCK");
     for is_copied_without_lock in [false, true] {
-        // As after a power cut: the file was not closed, and reading it begins with a recovery.
+        // As after a power loss, the file is not closed cleanly, so opening it requires recovery.
         lab.node_mut(0).kill()?;
         if is_copied_without_lock {
             std::fs::remove_file(&lock)?;
@@ -175,7 +176,7 @@ fn node_starts_on_read_only_mount_and_recovers_after_remount() -> anyhow::Result
 const FLUSHES: &str = "fsync,fdatasync";
 const FLUSHES_AND_READS: &str = "fsync,fdatasync,pread64";
 
-/// Makes some system calls of a process fail, as a broken disk does; it ends with this value.
+/// Makes selected system calls of a process fail with `EIO`, using strace. The fault ends on drop.
 struct FailingCalls(Child);
 
 impl FailingCalls {
@@ -199,7 +200,7 @@ impl FailingCalls {
 impl Drop for FailingCalls {
     fn drop(&mut self) {
         let pid = Pid::from_child(&self.0);
-        // It lets go of the process when it is asked to end, and may have ended by itself.
+        // On SIGTERM, strace detaches from the process. It may also have exited already.
         let _ = rustix::process::kill_process(pid, rustix::process::Signal::TERM);
         let _ = self.0.wait();
     }

@@ -1,5 +1,6 @@
-//! A member that publishes as fast as its own node takes it delays only itself: the alerts of another member reach
-//! everybody in time meanwhile, no node grows without bound, and nothing of the flood is lost.
+//! Flood isolation. A member that publishes at its node's full throughput delays only its own alerts.
+//!
+//! Another member's alerts still reach all nodes in time, memory stays bounded, and no alert of the flood is lost.
 
 use std::fs::OpenOptions;
 use std::io::Write;
@@ -12,18 +13,18 @@ use chaos_tests::lab::{Client, Lab, LabConfig, Start, StreamSubscriber, Topology
 
 const UA: usize = 0;
 const LT: usize = 1;
-/// How long the flood lasts.
+/// Duration of the flood.
 const FLOOD: Duration = Duration::from_secs(20);
-/// Alerts of one bulk request of the flood.
+/// Number of alerts per bulk request of the flood.
 const BULK: u64 = 500;
-/// Rate of the honest member.
+/// Alerts per second that the honest member publishes.
 const HONEST_PER_SECOND: u32 = 5;
-/// How late 99 of 100 honest alerts may be.
+/// Maximum 99th-percentile latency of the honest member's alerts.
 const HONEST_P99_MAX: Duration = Duration::from_secs(3);
 const RSS_BYTES_MAX: u64 = 256 << 20;
 const CONVERGED_SECONDS_MAX: u64 = 120;
-/// Entries of one origin that a node takes in by push, sustained; so low that the flood of a slow machine exceeds it,
-/// while what is saved up for a minute carries the honest member through the test.
+/// Sustained rate limit for pushed entries of one origin, per second. It is low enough for a flood to exceed it even on
+/// a slow host, while the one-minute burst capacity covers the honest member for the whole test.
 const ORIGIN_ENTRIES_PER_SECOND: u32 = 2;
 
 fn limit_origins(lab: &Lab) -> anyhow::Result<()> {
@@ -35,7 +36,7 @@ fn limit_origins(lab: &Lab) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Publishes in bulk until told to stop; how many alerts were taken.
+/// Publishes in bulk until `stop` is set, and returns the number of accepted alerts.
 fn flood(client: &Client, corpus: &Corpus, stop: &AtomicBool) -> anyhow::Result<u64> {
     let mut accepted = 0;
     let mut next = 1_000_000;
@@ -47,7 +48,7 @@ fn flood(client: &Client, corpus: &Corpus, stop: &AtomicBool) -> anyhow::Result<
     Ok(accepted)
 }
 
-/// Publishes at a rate; ids and when each was handed in.
+/// Publishes at a fixed rate, and returns the ID and submission time of each alert.
 fn publish_steadily(client: &Client, corpus: &Corpus, during: Duration) -> anyhow::Result<Vec<(String, Instant)>> {
     let begin = Instant::now();
     let mut sent = Vec::new();
@@ -63,7 +64,7 @@ fn publish_steadily(client: &Client, corpus: &Corpus, during: Duration) -> anyho
     Ok(sent)
 }
 
-/// How late each honest alert came at a follower, sorted.
+/// Returns the sorted latencies of the `sent` alerts at `follower`.
 fn delays(follower: &StreamSubscriber, sent: &[(String, Instant)]) -> anyhow::Result<Vec<Duration>> {
     let events = follower.events();
     let mut delays = Vec::with_capacity(sent.len());

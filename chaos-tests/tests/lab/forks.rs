@@ -1,5 +1,6 @@
-//! Stores that go back or split without a word: a snapshot of a machine, a cloned machine. Everything that was
-//! acknowledged on either side is kept, everybody ends up equal, and the fork is told.
+//! Forks caused by undetectable rollbacks and clones of a host.
+//!
+//! Every write acknowledged on either branch is kept, all nodes converge, and the fork is reported.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -11,7 +12,7 @@ use serde_json::Value;
 
 const SECONDS_MAX: u64 = 30;
 
-/// Copies files and folders as they are, while whoever owns them may be running.
+/// Copies a directory recursively, even while its node is running.
 fn copy_dir(from: &Path, to: &Path) -> anyhow::Result<()> {
     fs::create_dir_all(to)?;
     for item in fs::read_dir(from).with_context(|| from.display().to_string())? {
@@ -26,7 +27,7 @@ fn copy_dir(from: &Path, to: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// What a machine's snapshot keeps of a node: its store and the fence beside it.
+/// The parts of a node that a host snapshot captures: the store and its fence.
 struct Snapshot(PathBuf);
 
 impl Snapshot {
@@ -53,7 +54,7 @@ fn snapshot_rollback_during_partition_loses_no_writes() -> anyhow::Result<()> {
     let mut ids = lab.publish(&corpus, 0, 0..20)?;
     lab.wait_alert_count(20, SECONDS_MAX)?;
 
-    // The machine's snapshot is of the stopped node; afterwards it goes on as if nothing had been.
+    // Take the snapshot while the node is stopped, then let it continue normally.
     lab.node_mut(0).stop()?;
     let snapshot = Snapshot::take(&lab, 0)?;
     lab.start(0)?;
@@ -61,8 +62,8 @@ fn snapshot_rollback_during_partition_loses_no_writes() -> anyhow::Result<()> {
     ids.extend(lab.publish(&corpus, 0, 100..120)?);
     lab.wait_alert_count(40, SECONDS_MAX)?;
 
-    // The snapshot is put back, fence and all, and the node starts with nobody in reach. Neither store nor fence shows
-    // that twenty entries are gone, and it must take alerts at once.
+    // Restore the snapshot, including the fence, and start the node with no peer reachable. Neither the store nor the
+    // fence reveals that 20 entries are missing, and the node must accept alerts immediately.
     lab.node_mut(0).kill()?;
     snapshot.restore(&lab, 0)?;
     (1..3).try_for_each(|index| lab.node_mut(index).stop().map(drop))?;
@@ -78,14 +79,15 @@ fn snapshot_rollback_during_partition_loses_no_writes() -> anyhow::Result<()> {
     lab.wait_linked(Topology::Full)?;
     lab.wait_alert_count(80, SECONDS_MAX)?;
     lab.check_everywhere(&ids)?;
-    // It is not muted: what it writes now arrives, and what others write arrives at it.
+    // The node is not blocked: replication still works in both directions.
     ids.extend(lab.publish(&corpus, 0, 500..505)?);
     ids.extend(lab.publish(&corpus, 1, 600..605)?);
     lab.wait_alert_count(90, SECONDS_MAX)?;
     lab.check_everywhere(&ids)
 }
 
-/// Puts a running node's directory as it is beside it, and makes the copy listen elsewhere; of its listed peers with one alone.
+/// Copies the directory of a running node and gives the clone its own listen addresses. If `peer` is set, the clone
+/// keeps only that configured peer.
 fn clone_running(lab: &mut Lab, index: usize, peer: Option<usize>) -> anyhow::Result<usize> {
     let clone_index = lab.len();
     let (mesh, api) = lab.addresses(clone_index);
@@ -99,7 +101,7 @@ fn clone_running(lab: &mut Lab, index: usize, peer: Option<usize>) -> anyhow::Re
     let text = match peer {
         None => text,
         Some(peer) => {
-            // Blocks of peers begin with a line of comment; those of other peers are left out.
+            // Keep only the `[[peer]]` block with the wanted address.
             let wanted = format!("address = \"{}\"", lab.node(peer).mesh());
             let mut blocks = text.split("[[peer]]");
             let head = blocks.next().context("the configuration is empty")?;
@@ -112,7 +114,7 @@ fn clone_running(lab: &mut Lab, index: usize, peer: Option<usize>) -> anyhow::Re
     lab.adopt(&name, &member, &to)
 }
 
-/// Whether a status tells of a fork of this member.
+/// Returns whether `status` reports a fork of `member`.
 fn shows_fork(status: &Value, member: &str) -> bool {
     status["forks"].as_array().is_some_and(|forks| forks.iter().any(|fork| fork["member"] == member))
 }
@@ -120,7 +122,7 @@ fn shows_fork(status: &Value, member: &str) -> bool {
 #[test]
 fn cloned_running_node_forks_log_without_loss() -> anyhow::Result<()> {
     let corpus = Corpus::load()?;
-    // UA is linked with LT alone, its copy with PL alone, and the cable between LT and PL is cut.
+    // UA connects only to LT and its clone only to PL, while the link between LT and PL is cut.
     let mut lab = Lab::empty(4, None)?;
     let federation = lab.dir().join("lab");
     let (base, dir) = (lab.addresses(0).0.port().to_string(), federation.display().to_string());
@@ -136,7 +138,7 @@ fn cloned_running_node_forks_log_without_loss() -> anyhow::Result<()> {
     let mut ids = lab.publish(&corpus, ua, 0..20)?;
     lab.wait_alert_count(20, SECONDS_MAX)?;
 
-    // The cable of UA and PL is taken away for good, then the one of LT and PL is cut for a while.
+    // Cut the link between UA and PL for the rest of the test, then the link between LT and PL temporarily.
     lab.client(ua).cut(serde_json::json!(["PL"]), 600, "the cable is the copy's")?;
     cable.cut_all(true);
     lab.wait_until(SECONDS_MAX, "loss of all links to PL", || Ok(lab.client(pl).links_up()?.is_empty()))?;
@@ -164,14 +166,14 @@ fn cloned_running_node_forks_log_without_loss() -> anyhow::Result<()> {
             .collect();
         ensure!(codes.contains(&"fork"), "{} does not report the fork: {codes:?}", lab.node(index).name());
     }
-    // Neither is muted afterwards.
+    // Both the original and the clone can still publish.
     ids.extend(lab.publish(&corpus, ua, 9_000..9_005)?);
     ids.extend(lab.publish(&corpus, clone, 9_100..9_105)?);
     lab.wait_alert_count(70, SECONDS_MAX)?;
     lab.check_everywhere(&ids)
 }
 
-/// Links that came up at a node since its start.
+/// Returns the number of connections that a node has established since it started.
 fn connection_count(lab: &Lab, index: usize) -> anyhow::Result<u64> {
     let metrics = lab.client(index).get("/metrics")?.text;
     let line = metrics.lines().find(|line| line.starts_with("vatra_mesh_links_up_total "));
@@ -211,7 +213,7 @@ fn running_clone_is_reported_and_blocks_no_peer() -> anyhow::Result<()> {
     let reconnects = connection_count(&lab, lt)? - before;
     ensure!(reconnects < 12, "the original and its clone connected to LT {reconnects} times");
 
-    // Others hear of each other as if nothing were.
+    // Replication between the other nodes is unaffected.
     let begin = std::time::Instant::now();
     let ids = lab.publish(&corpus, ua, 0..10)?;
     lab.wait_until(SECONDS_MAX, "alerts of UA at LT", || Ok(lab.client(lt).alert_count()? == 10))?;

@@ -1,5 +1,5 @@
-//! Operators found a federation by the manual (docs/operations.md, sections 1 and 6), take in a member, change keys and shut
-//! out a stolen one. Nobody restarts a node for what others do.
+//! Operator workflows from `docs/operations/join.md` and `docs/operations/keys.md`: founding a federation, admitting a
+//! member, rotating keys and revoking a stolen key. No node needs a restart because of another member's action.
 
 use std::fs;
 
@@ -14,12 +14,12 @@ struct Countries {
 }
 
 impl Countries {
-    /// A path in the lab's directory as an argument.
+    /// Returns the path of `name` in the lab's directory, as a command-line argument.
     fn path(&self, name: &str) -> String {
         self.lab.dir().join(name).display().to_string()
     }
 
-    /// Gives a command in which `@name` is a path in the lab's directory.
+    /// Runs a CLI command in which `@name` is a path in the lab's directory and `_` is a space within an argument.
     fn run(&self, line: &str) -> anyhow::Result<CommandOutput> {
         let word = |word: &str| word.strip_prefix('@').map_or_else(|| word.replace('_', " "), |name| self.path(name));
         self.lab.vatra(line.split_whitespace().map(word))
@@ -53,7 +53,7 @@ impl Countries {
         Ok(())
     }
 
-    /// Waits until these nodes are linked with that many others.
+    /// Waits until each of `nodes` has exactly `links` connections.
     fn wait_links(&self, nodes: &[usize], links: usize) -> anyhow::Result<()> {
         let condition =
             || Ok(nodes.iter().all(|node| self.lab.client(*node).links_up().is_ok_and(|up| up.len() == links)));
@@ -63,7 +63,7 @@ impl Countries {
     fn wait_epoch(&self, nodes: &[usize], epoch: u64) -> anyhow::Result<()> {
         let condition = || {
             let of = |node: &usize| -> anyhow::Result<bool> {
-                // The file beside the configuration: what commands go by.
+                // Check the charter file next to the configuration, which CLI commands read.
                 let dir = format!("@{}", self.lab.node(*node).name());
                 Ok(self.run_ok(&format!("charter show --json --dir {dir}"))?.json()?["epoch"] == epoch)
             };
@@ -78,7 +78,7 @@ fn found_federation() -> anyhow::Result<Countries> {
     for (index, code) in ["UA", "LT", "PL"].into_iter().enumerate() {
         countries.request(index, code)?;
     }
-    countries.expect_error("join accept @lt.join --dir @lt-1", "is a request to join; a charter, which")?;
+    countries.expect_error("join accept @lt.join --dir @lt-1", "is a join request; expected a charter (")?;
     countries.run_ok("charter found --federation Baltic --member @ua-keys --out @baltic @ua.join @lt.join @pl.join")?;
     for code in ["ua", "lt", "pl"] {
         countries.run_ok(&format!("join accept @baltic --dir @{code}-1"))?;
@@ -100,10 +100,9 @@ fn fourth_member_joins_running_federation_without_restarts() -> anyhow::Result<(
     countries.request(3, "EE")?;
     countries.run_ok("charter new --dir @lt-1 --member @ee.join --out @draft")?;
     let output = countries.run_ok("charter show @draft")?.stdout;
-    ensure!(output.contains("EE joins as member: Centre of EE; its fingerprint is"), "{output}");
-    ensure!(output.contains("0 of the 2 signatures that it needs, from LT, PL, UA"), "{output}");
-    countries
-        .expect_error("join accept @draft --dir @ee-1", "is a draft of epoch 3 of a charter, still to be signed")?;
+    ensure!(output.contains("EE joins as member: Centre of EE; fingerprint "), "{output}");
+    ensure!(output.contains("0 of 2 required signatures; eligible signers: LT, PL, UA"), "{output}");
+    countries.expect_error("join accept @draft --dir @ee-1", "is a draft of epoch 3 of a charter; expected a")?;
     fs::copy(countries.path("draft"), countries.path("copy"))?;
     countries.run_ok("charter sign @draft --member @lt-keys")?;
     countries.run_ok("charter sign @copy --member @pl-keys")?;
@@ -116,12 +115,12 @@ fn fourth_member_joins_running_federation_without_restarts() -> anyhow::Result<(
     let still: Vec<_> = countries.lab.nodes().iter().take(3).map(|node| node.pid()).collect();
     ensure!(still == running, "a node was restarted");
 
-    // A corrected draft of an epoch that the member has signed would split the federation.
+    // Signing a corrected draft of an epoch that the member has already signed could split the federation.
     countries.run_ok("charter new --dir @ua-1 --out @first")?;
     countries.run_ok("charter remove @first PL")?;
     countries.run_ok("charter sign @first --member @ua-keys")?;
     countries.run_ok("charter new --dir @ua-1 --out @second")?;
-    countries.expect_error("charter sign @second --member @ua-keys", "has signed another draft of epoch 4 already")?;
+    countries.expect_error("charter sign @second --member @ua-keys", "already signed a different draft of epoch 4")?;
     countries.run_ok("charter sign @second --member @ua-keys --force")?;
     Ok(())
 }
@@ -136,8 +135,10 @@ fn member_rotates_and_revokes_own_node_keys_unilaterally() -> anyhow::Result<()>
     countries.expect_error("node rotate-key --dir @lt-1 --member @lt-keys", "stop the node first")?;
     countries.lab.node_mut(1).stop()?;
     let before = text(&countries.run_ok("node show --dir @lt-1 --json")?.json()?, "key");
-    countries
-        .expect_error("node rotate-key --dir @lt-1 --member @pl-keys", "has the keys of PL, but the node is of LT")?;
+    countries.expect_error(
+        "node rotate-key --dir @lt-1 --member @pl-keys",
+        "contains the keys of PL, but the node belongs to LT",
+    )?;
     countries.run_ok("node rotate-key --dir @lt-1 --member @lt-keys")?;
     let after = text(&countries.run_ok("node show --dir @lt-1 --json")?.json()?, "key");
     ensure!(before != after, "the key was not rotated");
@@ -148,10 +149,10 @@ fn member_rotates_and_revokes_own_node_keys_unilaterally() -> anyhow::Result<()>
     countries.lab.wait_converged(&[0, 1, 2], SECONDS_MAX)?;
     ensure!(countries.lab.client(2).has_alert(&old)?, "an alert signed with the old key was lost");
 
-    // PL's key is stolen: PL's own root key shuts it out, through a node of another member.
+    // PL's node key is stolen. PL revokes it with its root key, through another member's node.
     countries.expect_error(
         "node revoke pl-1 --dir @ua-1 --member @ua-keys",
-        "the node is of PL, and UA revokes its own alone",
+        "the node belongs to PL, and UA can revoke only its own nodes",
     )?;
     countries.run_ok("node revoke pl-1 --dir @ua-1 --member @pl-keys")?;
     countries.wait_links(&[0, 1], 1)?;

@@ -1,4 +1,4 @@
-//! A full disk: writes are refused with the reason, everything else goes on, and it ends by itself.
+//! A full disk. The node rejects writes with the reason, keeps serving, and recovers automatically.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -8,16 +8,16 @@ use chaos_tests::corpus::Corpus;
 use chaos_tests::lab::{Lab, LabConfig, Start};
 
 const SECONDS_MAX: u64 = 20;
-/// Room for the store at first.
+/// Initial size of the store's file system, in MiB.
 const SMALL_MIB: u64 = 24;
-/// Room later.
+/// Size of the file system after it is enlarged, in MiB.
 const LARGE_MIB: u64 = 256;
 
-/// A small file system of its own, gone with this value.
+/// A small tmpfs, unmounted on drop.
 struct SmallDisk(PathBuf);
 
 impl SmallDisk {
-    /// Mounts it over a folder; the error says why this machine cannot.
+    /// Mounts the file system on `dir`. Fails if this host does not permit it.
     fn mount(dir: &Path) -> anyhow::Result<SmallDisk> {
         ensure!(rustix::process::geteuid().is_root(), "not root");
         std::fs::create_dir_all(dir)?;
@@ -32,7 +32,7 @@ impl SmallDisk {
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
-        // Lazily: the node may still hold files there.
+        // Unmount lazily, because the node may still have files open.
         if let Err(error) = run("umount", &["-l", &self.0.to_string_lossy()]) {
             eprintln!("failed to unmount {}: {error:#}", self.0.display());
         }
@@ -62,7 +62,7 @@ fn full_disk_rejects_writes_and_recovers_automatically() -> anyhow::Result<()> {
     let first = lab.client(0).publish(&corpus.alert(1))?;
     let follower = lab.client(0).follow(Start::Now)?;
 
-    // Fill it through the front door.
+    // Fill the disk through the API.
     let mut rejected = None;
     for number in (0..400_000u64).step_by(2_000) {
         let lines = corpus.lines(1_000 + number..1_000 + number + 2_000);
@@ -80,7 +80,7 @@ fn full_disk_rejects_writes_and_recovers_automatically() -> anyhow::Result<()> {
     let Some(rejected) = rejected else { bail!("the {SMALL_MIB} MiB disk never filled up") };
     assert_eq!(rejected.status, 507, "a full disk must return HTTP 507: {}", rejected.text);
 
-    // Reads, the stream and the links go on.
+    // Reads, streams and links keep working.
     let count_when_full = lab.client(0).alert_count()?;
     assert!(lab.client(0).has_alert(&first.id)?);
     lab.client(0).get("/api/v1/alerts?limit=10")?.expect_status(200)?;
@@ -90,7 +90,7 @@ fn full_disk_rejects_writes_and_recovers_automatically() -> anyhow::Result<()> {
     let status = lab.client(0).status()?["store"].to_string();
     assert!(!status.contains("\"ok\""), "the status does not report the full store: {status}");
 
-    // Space returns; nobody restarts anything.
+    // Add space without restarting the node.
     disk.enlarge()?;
     let mut later = None;
     lab.wait_until(SECONDS_MAX, "write after the disk was enlarged", || {
@@ -110,7 +110,7 @@ fn full_disk_rejects_writes_and_recovers_automatically() -> anyhow::Result<()> {
     lab.node_mut(0).stop()?;
     lab.start(0)?;
     assert_eq!(lab.client(0).alert_count()?, after);
-    // The folder must be free before the lab removes it.
+    // Unmount the directory before the lab removes it.
     lab.node_mut(0).stop()?;
     drop(disk);
     Ok(())

@@ -1,4 +1,4 @@
-//! Imports through the command line: idempotent, and good lines count although others are bad.
+//! Imports through the CLI are idempotent, and valid lines are imported even if others are invalid.
 
 use std::fs;
 
@@ -22,7 +22,7 @@ fn repeated_import_is_idempotent() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A catalogue of these vulnerabilities, each with its due date.
+/// Builds a KEV catalogue from pairs of CVE ID and due date.
 fn catalogue(released: &str, entries: &[(&str, &str)]) -> String {
     let entry = |(cve, due): &(&str, &str)| {
         json!({
@@ -57,7 +57,7 @@ fn reimport_updates_alerts_and_preserves_manual_edits() -> anyhow::Result<()> {
     client.update(&id(one)?, &json!({"title": "Our own words", "severity": "extreme"}))?;
     client.post(&format!("/api/v1/alerts/{}/cancel", id(two)?), &json!({}))?.expect_status(200)?;
 
-    // One and two have a new due date, three has left.
+    // The first two entries get a new due date, and the third is removed from the catalogue.
     let second = catalogue("2026-12-05", &[(one, "2026-12-08"), (two, "2026-12-08")]);
     assert_eq!(import(&second, 3)?, json!([0, 1, 0, 1, [format!("kev:{three}")]]));
     let alert = client.alert(&id(one)?)?;
@@ -65,7 +65,7 @@ fn reimport_updates_alerts_and_preserves_manual_edits() -> anyhow::Result<()> {
     assert!(text(&alert, "instruction").contains("2026-12-08"), "{alert}");
     assert_eq!(text(&client.alert(&id(two)?)?, "status"), "cancelled");
 
-    // What is older goes nowhere back, and names nothing as gone that came later.
+    // An older catalogue reverts nothing and reports no later entry as removed.
     let digest = client.digest()?;
     assert_eq!(import(&first, 0)?, json!([0, 0, 3, 0, []]));
     assert_eq!(client.digest()?, digest);
@@ -75,7 +75,7 @@ fn reimport_updates_alerts_and_preserves_manual_edits() -> anyhow::Result<()> {
 #[test]
 fn reimport_after_partition_creates_no_duplicates() -> anyhow::Result<()> {
     let mut lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
-    // One member with two desks would share records; two members own what each imported.
+    // Two nodes of one member would share records. Different members each own the records that they import.
     let file = extracts_dir().join("kev/kev-extract.json").display().to_string();
     lab.node_mut(1).stop()?;
     lab.cli(0).run(["alert", "import", &file])?.expect_code(0)?;
@@ -145,8 +145,8 @@ fn unparsable_file_is_rejected() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A report of a threat-intelligence server and the indicators that it refers to, of which a server that is asked for news
-/// gives only what has changed.
+/// Builds a STIX bundle with a report and some of its indicators. On an incremental poll, a threat-intelligence server
+/// returns only the objects that changed.
 fn report(modified: &str, fields: &Value, indicators: &[(u8, &str, &str)]) -> String {
     let id = |kind: &str, number: u8| format!("{kind}--00000000-0000-4000-8000-0000000000{number:02}");
     let clear = "marking-definition--94868c89-83c2-464b-929b-a1a8aa3c8487";
@@ -187,14 +187,14 @@ fn stale_and_partial_imports_remove_no_data() -> anyhow::Result<()> {
     let both = [(1, first, "203.0.113.1"), (2, fifth, "203.0.113.2")];
     let writers = ["--writer", "UA,LT"];
     assert_eq!(import(&report(first, &json!({}), &both), &writers)?, json!([1, 0, 0, 0]));
-    // An indicator as it was before it was corrected.
+    // An outdated version of an indicator that was later corrected.
     let wrong = [(1, first, "203.0.113.1"), (2, first, "203.0.113.99")];
     assert_eq!(import(&report(first, &json!({}), &wrong), &writers)?, json!([0, 0, 0, 1]));
-    // The report alone has changed, so it comes alone.
+    // Only the report has changed, so it arrives without its indicators.
     assert_eq!(import(&report(ninth, &json!({"name": "Renamed"}), &[]), &writers)?, json!([0, 1, 0, 0]));
     let alert = only()?;
     assert_eq!((text(&alert, "title").as_str(), &alert["indicators_total"]), ("Renamed", &json!(2)), "{alert}");
-    // It was withdrawn once, and reinstated since.
+    // An outdated revocation of a report that was later reinstated.
     assert_eq!(import(&report(fifth, &json!({"revoked": true}), &[]), &[])?, json!([0, 0, 0, 1]));
     assert_eq!(text(&only()?, "status"), "active");
     let last = report("2026-12-11T00:00:00Z", &json!({"revoked": true}), &[]);

@@ -1,5 +1,5 @@
-//! Stores that were put back, cloned or lost: nobody is muted, nothing that was acknowledged is lost, and the node says
-//! what happened to it.
+//! Restored and cloned stores. The node can keep writing, no acknowledged write is lost, and the node reports the
+//! event.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -15,13 +15,13 @@ fn text(path: &Path) -> String {
     path.display().to_string()
 }
 
-/// The incarnation that a node writes in.
+/// Returns the current incarnation of a node.
 fn incarnation(lab: &Lab, index: usize) -> anyhow::Result<String> {
     let status = lab.client(index).status()?;
     Ok(status["incarnation"].as_str().context("the status has no incarnation")?.to_owned())
 }
 
-/// The kinds of findings of `vatra doctor --json`, with its exit code.
+/// Runs `vatra doctor --json`, and returns its exit code, the codes of its findings and its output.
 fn doctor(lab: &Lab, index: usize) -> anyhow::Result<(Option<i32>, Vec<String>, CommandOutput)> {
     let outcome = lab.cli(index).run(["doctor", "--json"])?;
     let findings = outcome.json()?["findings"].as_array().cloned().unwrap_or_default();
@@ -29,7 +29,7 @@ fn doctor(lab: &Lab, index: usize) -> anyhow::Result<(Option<i32>, Vec<String>, 
     Ok((outcome.code, codes, outcome))
 }
 
-/// Expects of `vatra doctor` this exit code and a finding of this kind; gives that finding.
+/// Expects `vatra doctor` to exit with `code` and to report a finding of `kind`, and returns that finding.
 fn expect_finding(lab: &Lab, index: usize, code: i32, kind: &str) -> anyhow::Result<Value> {
     let (exit, codes, outcome) = doctor(lab, index)?;
     ensure!(exit == Some(code), "doctor exited with {exit:?} instead of {code}: {}{}", outcome.stdout, outcome.stderr);
@@ -72,7 +72,7 @@ fn restored_backup_starts_new_incarnation_and_catches_up() -> anyhow::Result<()>
     let explained = expect_finding(&lab, 0, 1, "next-incarnation")?;
     ensure!(explained.to_string().contains("restored from a backup"), "{explained}");
 
-    // Cut off from everybody it takes alerts, and gives them numbers that it never gave before.
+    // With no peer reachable, the node accepts alerts and reuses no sequence number.
     lab.start(0)?;
     assert_eq!(lab.client(0).alert_count()?, 20);
     let after = incarnation(&lab, 0)?;
@@ -104,7 +104,7 @@ fn corrupt_backup_is_rejected_without_side_effects() -> anyhow::Result<()> {
     bytes[middle] ^= 1;
     fs::write(&data, bytes)?;
     let rejected = lab.cli(0).run(["node", "restore", "--from", &text(&backup)])?;
-    ensure!(rejected.code == Some(1) && rejected.stderr.contains("damaged"), "{} {}", rejected.stdout, rejected.stderr);
+    ensure!(rejected.code == Some(1) && rejected.stderr.contains("corrupt"), "{} {}", rejected.stdout, rejected.stderr);
     let leftovers: Vec<String> = fs::read_dir(lab.node(0).dir())?
         .filter_map(|item| item.ok()?.file_name().into_string().ok())
         .filter(|name| name.starts_with("store."))
@@ -140,7 +140,7 @@ fn cloned_node_gets_new_key_and_existing_data() -> anyhow::Result<()> {
     lab.vatra(clone.into_iter().chain(["--mesh", &mesh, "--api", &api]))?.expect_code(0)?;
     let clone = lab.adopt("ua-2", "UA", &dir)?;
 
-    // Alone, it shows what the first one held, and writes in its own name.
+    // On its own, the clone serves the original's alerts and writes under its own key.
     lab.start(clone)?;
     assert_eq!(lab.client(clone).alert_count()?, 20);
     ids.extend(lab.publish(&corpus, clone, 100..110)?);

@@ -1,4 +1,4 @@
-//! How nodes find each other: by the charter, by what they say of themselves, and not at all if a key does not belong.
+//! Peer discovery through the charter and through advertised addresses, and rejection of keys from another federation.
 
 use std::fs;
 
@@ -7,7 +7,7 @@ use chaos_tests::lab::{Lab, LabConfig};
 
 const SECONDS_MAX: u64 = 20;
 
-/// Gives a stopped node another address for its links.
+/// Changes the mesh listen port of a stopped node.
 fn move_node(lab: &Lab, index: usize, port: u16) -> anyhow::Result<()> {
     let path = lab.node(index).dir().join("node.toml");
     let (text, old) = (fs::read_to_string(&path)?, lab.node(index).mesh());
@@ -37,7 +37,7 @@ fn peers_find_node_after_address_change() -> anyhow::Result<()> {
 #[test]
 fn foreign_node_logs_rejection_reason() -> anyhow::Result<()> {
     let (mut ours, mut theirs) = (Lab::new(&LabConfig::of(&["UA"]))?, Lab::new(&LabConfig::of(&["EE", "XX"]))?);
-    // Our node has the address that their charter names for one of their members.
+    // Our node listens on the address that their charter lists for one of their members.
     move_node(&ours, 0, theirs.node(1).mesh().port())?;
     ours.start(0)?;
     theirs.start(0)?;
@@ -45,7 +45,7 @@ fn foreign_node_logs_rejection_reason() -> anyhow::Result<()> {
         Ok(theirs
             .node(0)
             .log()?
-            .contains("it refuses this node: the charters of the two nodes are of different federations"))
+            .contains("it rejected this node: the two nodes have charters of different federations"))
     })?;
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Events with thousands of indicators arrive complete, follow their source and are one alert to everybody.
+//! Events with thousands of indicators replicate completely, track their source, and appear as one alert on every node.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +17,7 @@ fn event(indicators: Vec<Value>) -> Value {
         "external_id": "misp:botnet", "indicators": indicators})
 }
 
-/// All indicators of an alert, page by page: the values, how many there are, and how many have not arrived.
+/// Pages through the indicators of an alert. Returns their values, the total count and the number not yet received.
 fn values(client: &Client, id: &str) -> anyhow::Result<(BTreeSet<String>, u64, u64)> {
     let (mut values, mut cursor) = (BTreeSet::new(), String::new());
     loop {
@@ -62,7 +62,7 @@ fn five_thousand_indicators_replicate_as_one_alert() -> anyhow::Result<()> {
     let reach = ua.get(&format!("/api/v1/alerts/{id}/reach"))?.expect_status(200)?;
     assert_eq!(reach["members"].as_array().map(Vec::len), Some(2));
 
-    // Subscribers hear of alerts only, and of the large one again if a part of it came later.
+    // Subscribers receive only alert events. The large alert is emitted again if one of its parts arrives later.
     follower
         .wait(SECONDS_MAX, "both alerts", |events| events.iter().filter(|event| event.is_new_alert()).count() == 2)?;
     for event in follower.events().iter().filter(|event| !event.subject.is_empty()) {
@@ -74,7 +74,7 @@ fn five_thousand_indicators_replicate_as_one_alert() -> anyhow::Result<()> {
     let table = lab.cli(1).run(["alert", "indicators", &id, "--csv"])?.expect_code(0)?;
     assert_eq!(table.stdout.lines().count(), 5001);
 
-    // What a token may not read it cannot count either.
+    // The indicators of an unknown alert return 404, as do those of an alert that the token may not read.
     let unknown = lt.get(&format!("/api/v1/alerts/{}/indicators", "0".repeat(32)))?;
     assert_eq!(unknown.status, 404);
     ua.post(&format!("/api/v1/alerts/{id}/cancel"), &json!({}))?.expect_status(200)?;
@@ -93,7 +93,7 @@ fn large_event_tracks_source_and_preserves_manual_edits() -> anyhow::Result<()> 
     let id = text(&put(&source)?.expect_status(201)?, "id");
     assert_eq!(put(&source)?.expect_status(200)?["changed"], false);
 
-    // People take out a false alarm and add a find of their own.
+    // An analyst removes a false positive and adds an indicator.
     let own = json!({"iid": "own", "type": "ipv4-addr", "value": "192.0.2.7"});
     let patch = json!({"indicators": {"add": [own], "remove": ["i-01500"]}});
     client.update(&id, &patch)?;
@@ -102,7 +102,7 @@ fn large_event_tracks_source_and_preserves_manual_edits() -> anyhow::Result<()> 
     here.insert("192.0.2.7".to_owned());
     assert_eq!(values(client, &id)?, (here.clone(), 2000, 0));
 
-    // The source changes one, drops one and adds some.
+    // The source changes one indicator, removes one and adds several.
     source[1700] = indicator(1700, "two");
     source.remove(1800);
     source.extend((3000..3300).map(|number| indicator(number, "one")));

@@ -1,4 +1,4 @@
-//! Real nodes as separate processes: what their users and their faults do to them.
+//! Process tests: real nodes run as separate processes and are subjected to user actions and faults.
 
 mod automerge_boundary;
 mod bad_input;

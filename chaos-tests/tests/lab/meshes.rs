@@ -1,4 +1,4 @@
-//! Shapes of a mesh: whoever is linked with whom, all that are connected end up equal.
+//! Mesh topologies: all connected nodes converge, whatever the link graph.
 
 use anyhow::ensure;
 use chaos_tests::corpus::Corpus;
@@ -7,7 +7,7 @@ use serde_json::json;
 
 const SECONDS_MAX: u64 = 20;
 
-/// Publishes this many alerts at each node, each by one bulk request.
+/// Publishes `per_node` alerts at each node, in one bulk request per node.
 fn publish_everywhere(lab: &Lab, corpus: &Corpus, per_node: u64) -> anyhow::Result<()> {
     for index in 0..lab.len() {
         let first = index as u64 * per_node;
@@ -29,7 +29,7 @@ fn three_nodes_serve_identical_views() -> anyhow::Result<()> {
     lab.client(1).post("/api/v1/contacts", &contact)?.expect_status(201)?;
     lab.wait_alert_count(30, SECONDS_MAX)?;
 
-    // Answers and edits travel as alerts do.
+    // Responses and edits replicate like alerts.
     lab.client(2).respond(&ids[0], &json!({"assessment": "not-affected"}))?;
     lab.client(0).update(&ids[0], &json!({"severity": "severe"}))?;
     lab.wait_until(SECONDS_MAX, "response and the edit at all nodes", || {
@@ -40,7 +40,7 @@ fn three_nodes_serve_identical_views() -> anyhow::Result<()> {
 
     for id in &ids {
         let path = format!("/api/v1/alerts/{id}");
-        // Only when it came here is each node's own.
+        // Only `received_at` differs between nodes.
         let shared = |text: String| text.split_once(",\"received_at\"").map(|(shared, _)| shared.to_owned());
         let bodies: Vec<Option<String>> =
             (0..3).map(|index| Ok(shared(lab.client(index).get(&path)?.text))).collect::<anyhow::Result<_>>()?;
@@ -76,7 +76,7 @@ fn line_topology_relays_end_to_end() -> anyhow::Result<()> {
     let neighbours: Vec<String> = lab.client(0).links_up()?.into_iter().map(|link| link.member).collect();
     assert_eq!(neighbours, ["BB"], "each end of a line has one link");
 
-    // Without CC the line falls apart; what was written meanwhile arrives when it is back.
+    // Without CC, the line is partitioned. Alerts written in the meantime arrive when CC returns.
     lab.node_mut(2).kill()?;
     let at_the_start = lab.client(0).publish(&corpus.alert(1_000))?;
     let at_the_end = lab.client(3).publish(&corpus.alert(1_001))?;
@@ -124,8 +124,7 @@ fn flash_alert_overtakes_backlog() -> anyhow::Result<()> {
     let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
     lab.client(0).cut(json!("all"), 120, "backlog")?;
     lab.wait_until(SECONDS_MAX, "cut", || Ok(lab.client(1).links_up()?.is_empty()))?;
-    // One at a time, so that each is an entry of its own. The corpus has a few flash alerts: they are
-    // left out.
+    // Publish one at a time, so that each alert is a separate entry. Skip the few flash alerts in the corpus.
     let routine = (0..).map(|number| corpus.alert(number)).filter(|alert| alert["severity"] != "severe");
     for alert in routine.take(BACKLOG) {
         lab.client(0).publish(&alert)?;

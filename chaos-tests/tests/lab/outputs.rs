@@ -1,4 +1,4 @@
-//! What other programs get of a node: feeds, TAXII and sinks under their real clients, and our own clients.
+//! Integrations: feeds, TAXII and sinks against real third-party software, and the Python and Rust clients.
 
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
@@ -13,7 +13,7 @@ use ureq::http::Method;
 
 const SECONDS_MAX: u64 = 45;
 
-/// Two members, of which only the first runs.
+/// Creates two members and starts only the first.
 fn lab() -> anyhow::Result<Lab> {
     let mut lab = Lab::new(&LabConfig::of(&["UA", "LT"]))?;
     lab.start(0)?;

@@ -1,4 +1,4 @@
-//! Cuts of every kind: both sides go on, and after the heal they are equal and nothing is lost.
+//! Partitions caused by stops, kills, pauses and drills. Both sides keep working, and converge without loss afterwards.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ fn three_members() -> anyhow::Result<Lab> {
     Lab::running(&LabConfig::of(&["UA", "LT", "PL"]))
 }
 
-/// Publishes alerts with these numbers at a node; gives their ids.
+/// Publishes the corpus alerts `numbers` at node `index` and returns their IDs.
 pub(crate) fn publish(
     lab: &Lab,
     corpus: &Corpus,
@@ -24,7 +24,7 @@ pub(crate) fn publish(
     numbers.map(|number| Ok(lab.client(index).publish(&corpus.alert(number))?.id)).collect()
 }
 
-/// Fails if a node lacks one of the alerts.
+/// Fails if any node is missing one of the alerts.
 pub(crate) fn check_everywhere(lab: &Lab, ids: &[String]) -> anyhow::Result<()> {
     for index in 0..lab.len() {
         for id in ids {
@@ -62,7 +62,7 @@ fn killed_node_catches_up() -> anyhow::Result<()> {
     let corpus = Corpus::load()?;
     let mut lab = three_members()?;
     let mut ids = publish(&lab, &corpus, 2, 0..10)?;
-    // What it acknowledged a moment before its end is there afterwards.
+    // Alerts acknowledged just before the kill must survive it.
     lab.node_mut(2).kill()?;
     ids.extend(publish(&lab, &corpus, 0, 100..130)?);
     wait_for_links(&lab, 0, 1)?;
@@ -119,7 +119,7 @@ fn drill_ends_when_timer_expires() -> anyhow::Result<()> {
         let up: Vec<String> = lab.client(0).links_up()?.into_iter().map(|link| link.member).collect();
         Ok(up == ["PL"])
     })?;
-    // PL relays meanwhile.
+    // PL relays during the drill.
     let id = lab.client(0).publish(&Corpus::load()?.alert(1))?.id;
     lab.wait_until(SECONDS_MAX, "alert relayed by PL", || lab.client(1).has_alert(&id))?;
     wait_for_links(&lab, 0, 2)?;
@@ -131,7 +131,7 @@ fn paused_node_is_detected_and_reconnects() -> anyhow::Result<()> {
     let corpus = Corpus::load()?;
     let lab = three_members()?;
     lab.node(2).pause()?;
-    // A paused process keeps its sockets: only its silence tells.
+    // A paused process keeps its sockets open, so only a timeout can detect it.
     let noticed = lab.wait_until(SECONDS_MAX, "detection of the pause", || Ok(lab.client(0).links_up()?.len() == 1))?;
     assert!(noticed < Duration::from_secs(8), "the paused node was detected only after {noticed:?}");
     let ids = publish(&lab, &corpus, 0, 0..30)?;

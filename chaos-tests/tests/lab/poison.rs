@@ -1,5 +1,6 @@
-//! An alert that crashes every node it reaches must not take the federation down: each node that is started again after
-//! its crash holds the alert back after the second one, and goes on with all others.
+//! Poison entries. An alert that crashes every node it reaches must not take down the federation.
+//!
+//! Each node quarantines the alert after its second crash and keeps processing all other alerts.
 
 use std::time::{Duration, Instant};
 
@@ -9,14 +10,14 @@ use chaos_tests::lab::{Lab, LabConfig};
 use serde_json::json;
 
 const SECONDS_MAX: u64 = 60;
-/// The text that crashes a node in builds for tests.
+/// The text that makes a test build of the node crash.
 const POISON: &str = "an alert that crashes this program";
-/// The variable that names it.
+/// The environment variable that sets the crash text.
 const CRASH_VARIABLE: &str = "VATRA_TEST_CRASH_ON";
-/// Crashes of one node over one alert.
+/// Maximum number of crashes of one node on one alert.
 const CRASHES_MAX: usize = 2;
 
-/// Starts nodes again that have ended, as a manager of services does, until a condition holds; adds up their ends.
+/// Restarts exited nodes, as a service manager would, until `condition` is true. Counts their exits in `crashes`.
 fn keep_running(
     lab: &mut Lab,
     crashes: &mut [usize],
@@ -28,7 +29,7 @@ fn keep_running(
             if lab.node_mut(index).reap()? {
                 *count += 1;
                 ensure!(*count <= CRASHES_MAX, "{} keeps crashing\n{}", lab.node(index).name(), lab.diagnostics());
-                // It may crash again before it answers; then the next round starts it again.
+                // The node may crash again before it is ready. The next iteration then restarts it.
                 let _crashed_again = lab.start(index);
             }
         }
@@ -49,7 +50,7 @@ fn quarantined(lab: &Lab, index: usize) -> anyhow::Result<bool> {
 fn poison_alert_is_quarantined_after_two_crashes() -> anyhow::Result<()> {
     let corpus = Corpus::load()?;
     let mut lab = Lab::new(&LabConfig::of(&["UA", "LT", "PL"]))?;
-    // The node that publishes it does not crash: the poison is for those that it reaches.
+    // Only the receiving nodes crash on the alert, not the publisher.
     for index in [1, 2] {
         lab.node_mut(index).set_environment(CRASH_VARIABLE, POISON);
     }
@@ -62,7 +63,7 @@ fn poison_alert_is_quarantined_after_two_crashes() -> anyhow::Result<()> {
     keep_running(&mut lab, &mut crashes, |lab| Ok(quarantined(lab, 1)? && quarantined(lab, 2)?))?;
     assert_eq!(crashes, [0, CRASHES_MAX, CRASHES_MAX], "crashes of each node");
 
-    // All others flow in every direction, and nobody crashes any more, not after a restart either.
+    // All other alerts replicate in every direction, and no node crashes again, even after a restart.
     let mut ids = vec![before.id];
     for index in 0..3 {
         ids.push(lab.client(index).publish(&corpus.alert(10 + index as u64))?.id);
@@ -81,7 +82,7 @@ fn poison_alert_is_quarantined_after_two_crashes() -> anyhow::Result<()> {
     keep_running(&mut lab, &mut crashes, |lab| all_there(lab, &ids))?;
     assert_eq!(crashes, [0, CRASHES_MAX, CRASHES_MAX], "crashes of each node at the end");
 
-    // The entry itself is held by all, so that it reaches others and has its turn with the next version.
+    // All nodes store the entry itself, so that it still replicates and the next software version can retry it.
     let entries = |index: usize| {
         let status = lab.client(index).status()?;
         status["frontier"]["hash"].as_str().map(str::to_owned).context("the status has no frontier")

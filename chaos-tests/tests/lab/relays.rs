@@ -1,4 +1,4 @@
-//! Cut cables: what passes between two nodes stops from one moment to the next, one way or both, and nobody is told.
+//! Link failures through a UDP relay: traffic between two nodes stops abruptly and silently, in one direction or both.
 
 use std::time::{Duration, Instant};
 
@@ -10,12 +10,13 @@ use chaos_tests::scenario::network::{Direction, Network};
 use crate::partitions::{check_everywhere, publish};
 
 const SECONDS_MAX: u64 = 30;
-/// Both ends of a `wan` link know within 3 seconds that it is dead; the rest is for a busy machine.
+/// Maximum time to detect a cut. Both ends of a `wan` link time out within 3 seconds; the rest is margin for a busy
+/// host.
 const DETECTION_MAX: Duration = Duration::from_secs(6);
-/// A link that is cut is tried again each second, later every five.
+/// Maximum time to reconnect. A lost link is redialled every second at first, then every five seconds.
 const RECONNECT_MAX: Duration = Duration::from_secs(12);
 
-/// Two members whose link runs through a relay.
+/// Starts two members whose link passes through a relay.
 fn two_members() -> anyhow::Result<(Lab, Wan)> {
     let mut lab = Lab::new(&LabConfig::of(&["UA", "LT"]).with_topology(Topology::Line))?;
     let relay = lab.emulate_link(0, 1)?;
@@ -24,12 +25,12 @@ fn two_members() -> anyhow::Result<(Lab, Wan)> {
     Ok((lab, relay))
 }
 
-/// Waits until a node has no link left; says how long that took.
+/// Waits until a node has no connections, and returns the elapsed time.
 fn wait_disconnected(lab: &Lab, index: usize) -> anyhow::Result<Duration> {
     lab.wait_until(SECONDS_MAX, "loss of the link", || Ok(lab.client(index).links_up()?.is_empty()))
 }
 
-/// Cuts by the given means, publishes at both ends, heals, and expects both to be equal with nothing lost.
+/// Cuts the given `directions`, publishes at both ends, heals, and expects convergence without loss.
 fn cut_and_heal(directions: &[Direction]) -> anyhow::Result<()> {
     let corpus = Corpus::load()?;
     let (lab, mut relay) = two_members()?;
@@ -49,9 +50,9 @@ fn cut_and_heal(directions: &[Direction]) -> anyhow::Result<()> {
     for (index, other) in [(0, "LT"), (1, "UA")] {
         let output = lab.cli(index).run(["status"])?.expect_code(0)?.stdout;
         ensure!(output.starts_with("UNHEALTHY"), "the status does not start by reporting the cut: {output}");
-        // Troubles are wrapped.
+        // Issues are line-wrapped, so normalise the whitespace.
         let words = output.split_whitespace().collect::<Vec<_>>().join(" ");
-        let issue = words.split_once(&format!("- {other} is out of reach")).map(|(_, issue)| issue);
+        let issue = words.split_once(&format!("- {other} is unreachable")).map(|(_, issue)| issue);
         let issue = issue.and_then(|issue| issue.split(" - ").next());
         ensure!(
             issue.is_some_and(|issue| issue.contains("(since 20")),
@@ -96,7 +97,7 @@ fn ring_converges_with_permanent_cut() -> anyhow::Result<()> {
     let mut ids = publish(&lab, &corpus, 1, 0..10)?;
     lab.wait_alert_count(10, SECONDS_MAX)?;
 
-    // From here on it is a line of AA's two neighbours and theirs, for ever.
+    // From now on, the ring is permanently a line from BB through AA and DD to CC.
     relay.cut_all(true);
     for index in 0..lab.len() {
         let first = 100 * (index as u64 + 1);
@@ -111,7 +112,7 @@ fn ring_converges_with_permanent_cut() -> anyhow::Result<()> {
     ids.extend(publish(&lab, &corpus, 2, 900..905)?);
     lab.wait_alert_count(95, SECONDS_MAX)?;
     check_everywhere(&lab, &ids)?;
-    // Nobody is out of reach, because the others relay, and the status says how.
+    // No member is unreachable, because the others relay, and the status reports that.
     let status = lab.client(1).status()?;
     let reachability = |code: &str| {
         let members = status["members"].as_array().map_or(&[][..], Vec::as_slice);
@@ -131,7 +132,7 @@ fn high_latency_lossy_link_delivers_all_alerts() -> anyhow::Result<()> {
         relay.set_conditions(direction, toml::from_str("delay = '300ms'\nloss = '5%'")?);
     }
     let (mut ids, mut dropped) = (Vec::new(), 0);
-    // Until the line has lost something of what it had to carry.
+    // Repeat until the link has dropped at least one packet.
     for round in 0..ROUNDS_MAX {
         let first = 100 * round;
         ids.extend(publish(&lab, &corpus, 0, first..first + 40)?);

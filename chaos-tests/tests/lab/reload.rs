@@ -1,4 +1,4 @@
-//! What an operator changes at a running node: tokens, peers, limits; and what it says of the rest.
+//! Live reconfiguration of tokens, peers and limits, and reporting of settings that need a restart.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -27,7 +27,7 @@ fn token_is_added_and_removed_without_restart() -> anyhow::Result<()> {
     for existing in ["desk", "admin"] {
         let rejected = add(&lab, existing)?.expect_code(1)?;
         assert!(
-            rejected.stderr.contains(&format!("--name \"{existing}\": this node has a token of this name")),
+            rejected.stderr.contains(&format!("--name \"{existing}\": a token with this name already exists")),
             "{rejected:?}"
         );
     }
@@ -41,7 +41,7 @@ fn token_is_added_and_removed_without_restart() -> anyhow::Result<()> {
     assert_eq!(own.ended(), None, "the streams of other tokens stay open");
     assert!(lab.node_mut(0).exit_status()?.is_none(), "the node exited");
 
-    // While the node is down, the same commands serve.
+    // The same commands work while the node is stopped.
     lab.node_mut(0).stop()?;
     let token = text(&add(&lab, "night desk")?.expect_code(0)?.json()?, "token");
     lab.start(0)?;
@@ -64,22 +64,22 @@ fn peer_address_and_limits_reload_without_restart() -> anyhow::Result<()> {
     let listed = lab.cli(0).run(["peer", "list", "--json"])?.expect_code(0)?.json()?;
     assert_eq!((&listed[0]["address"], &listed[0]["linked"]), (&json!(lt.to_string()), &json!(true)), "{listed}");
 
-    // What can change changes, and what cannot is named until the restart.
+    // Reloadable settings take effect. The others are reported until the node restarts.
     let file = lab.node(0).dir().join("node.toml");
     let good = fs::read_to_string(&file)?;
     let changed = good.replacen(&format!("listen = \"{ua}\""), "listen = \"127.0.0.1:9\"", 1);
     fs::write(&file, format!("{changed}\n[limits]\nsubscribers = 1\n"))?;
     let reloaded = lab.cli(0).run(["node", "reload"])?.expect_code(3)?;
     assert!(
-        reloaded.stdout.contains("limits.subscribers") && reloaded.stderr.contains("mesh.listen needs a restart"),
+        reloaded.stdout.contains("limits.subscribers") && reloaded.stderr.contains("mesh.listen requires a restart"),
         "{reloaded:?}"
     );
     let _only = lab.client(0).follow(Start::Now)?;
     assert_eq!(lab.client(0).get("/api/v1/stream")?.status, 503);
     let findings = lab.client(0).get("/api/v1/doctor")?.expect_status(200)?["findings"].to_string();
-    assert!(findings.contains("does not run yet with what its configuration says of mesh.listen"), "{findings}");
+    assert!(findings.contains("configuration changes have not been applied yet: mesh.listen"), "{findings}");
 
-    // A mistake changes nothing, wherever in the file it is.
+    // An error anywhere in the file leaves the whole configuration unchanged.
     fs::write(&file, good.replacen("role = \"admin\"", "role = \"root\"", 1))?;
     let rejected = lab.cli(0).run(["node", "reload"])?.expect_code(1)?;
     assert!(

@@ -1,4 +1,4 @@
-//! Ends and starts of processes: what was acknowledged is there afterwards.
+//! Durability across stops, kills and restarts: acknowledged writes survive.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -8,10 +8,10 @@ use chaos_tests::corpus::Corpus;
 use chaos_tests::lab::{Client, Lab, LabConfig};
 
 const SECONDS_MAX: u64 = 30;
-/// Alerts after which a node counts as busy.
+/// Number of published alerts after which a node counts as busy.
 const BUSY_ALERTS: u64 = 20;
 
-/// Publishes one after the other until told to stop or refused; gives what was acknowledged.
+/// Publishes sequentially until `stop` is set or a request fails, and returns the IDs of the acknowledged alerts.
 fn publish_until(
     client: &Client,
     corpus: &Corpus,
@@ -29,7 +29,7 @@ fn publish_until(
                 acknowledged.push(published.id);
                 has_begun.store(true, Ordering::Relaxed);
             }
-            // The node was ended under our hands: nobody was told that this one is safe.
+            // The node exited during the request, so this alert was not acknowledged.
             Err(_) => break,
         }
     }
@@ -74,7 +74,7 @@ fn repeated_kills_lose_no_acknowledged_write() -> anyhow::Result<()> {
         let (corpus, never, has_begun) = (&corpus, AtomicBool::new(false), AtomicBool::new(false));
         let fresh = std::thread::scope(|scope| {
             let publisher = scope.spawn(|| publish_until(&client, corpus, round * 100_000, &never, &has_begun));
-            // At another moment in each round, once there is something to lose.
+            // Kill at a different time in each round, but only after the first acknowledgement.
             let deadline = Instant::now() + Duration::from_secs(SECONDS_MAX);
             while !has_begun.load(Ordering::Relaxed) && !publisher.is_finished() && Instant::now() < deadline {
                 std::thread::sleep(Duration::from_millis(5));
@@ -101,7 +101,7 @@ fn busy_node_shuts_down_in_time() -> anyhow::Result<()> {
     let corpus = Corpus::load()?;
     let mut lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
     let client = lab.client(0).clone();
-    // A subscriber that never ends must not keep the node from stopping.
+    // An open subscription must not block the shutdown.
     let follower = lab.client(0).follow(chaos_tests::lab::Start::Now)?;
     let stop = AtomicBool::new(false);
     let (acknowledged, status, elapsed) = std::thread::scope(|scope| {
@@ -132,7 +132,7 @@ fn federation_converges_after_cold_start() -> anyhow::Result<()> {
     for number in 0..60 {
         ids.push(lab.client(number % 3).publish(&corpus.alert(number as u64))?.id);
     }
-    // All at once, before they had time to tell each other everything.
+    // Kill all nodes at once, before replication has finished.
     (0..3).try_for_each(|index| lab.node_mut(index).kill())?;
     for index in [2, 0, 1] {
         lab.start(index)?;

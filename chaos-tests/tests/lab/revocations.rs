@@ -1,5 +1,4 @@
-//! A stolen key: what was written with it past its last valid entry loses its effect at every node, and people learn of
-//! it.
+//! Revocation of a stolen key. Entries past its last valid entry are retracted on every node, and users are notified.
 
 use std::path::{Path, PathBuf};
 
@@ -13,7 +12,7 @@ fn path_arg(path: &Path) -> String {
     path.display().to_string()
 }
 
-/// The log of a node, and its last entry, as another node holds it.
+/// Returns the log ID and last sequence number of the node called `name`, as stored by node `index`.
 fn log_of(lab: &Lab, index: usize, name: &str) -> anyhow::Result<(String, u64)> {
     let response = lab.client(index).get("/api/v1/logs")?.expect_status(200)?;
     let logs = response["logs"].as_array().context("logs is not an array")?;
@@ -21,7 +20,8 @@ fn log_of(lab: &Lab, index: usize, name: &str) -> anyhow::Result<(String, u64)> 
     Ok((text(log, "log"), log["last"]["seq"].as_u64().context("the log has no entries")?))
 }
 
-/// Drafts, signs and puts together the next epoch, which revokes the key of a node from after an entry of its log.
+/// Drafts, signs and assembles the next charter epoch, which revokes the key of `node` after the entry `keep`. Returns
+/// the path of the new charter.
 fn revoke(lab: &Lab, index: usize, node: &str, keep: &str) -> anyhow::Result<PathBuf> {
     let dir = lab.dir();
     let (draft, charter) = (dir.join("draft-2"), dir.join("charter-2.vatra"));
@@ -30,9 +30,9 @@ fn revoke(lab: &Lab, index: usize, node: &str, keep: &str) -> anyhow::Result<Pat
     let unknown = lab.cli(index).run(["charter", "revoke", &path_arg(&draft), "nobody-7"])?;
     ensure!(unknown.code == Some(2) && unknown.stderr.contains("nobody-7"), "{} {}", unknown.stdout, unknown.stderr);
     let revoked = lab.cli(index).run(["charter", "revoke", &path_arg(&draft), node, "--keep", keep])?.expect_code(0)?;
-    ensure!(revoked.stdout.contains("revokes node key"), "{}", revoked.stdout);
+    ensure!(revoked.stdout.contains("revoking node key"), "{}", revoked.stdout);
     let again = lab.cli(index).run(["charter", "revoke", &path_arg(&draft), node])?;
-    ensure!(again.code == Some(1) && again.stderr.contains("revoked already"), "{} {}", again.stdout, again.stderr);
+    ensure!(again.code == Some(1) && again.stderr.contains("already revoked"), "{} {}", again.stdout, again.stderr);
     for member in ["ua", "pl"] {
         let member = path_arg(&dir.join("lab/members").join(member));
         lab.vatra(["charter", "sign", &path_arg(&draft), "--member", &member])?.expect_code(0)?;
@@ -53,7 +53,7 @@ fn revocation_retracts_stolen_key_writes_and_notifies_subscribers() -> anyhow::R
     lab.wait_alert_count(6, SECONDS_MAX)?;
     let before = lab.client(2).digest()?;
     let (log, last) = log_of(&lab, 0, "lt-1")?;
-    // From here on somebody else has the key.
+    // From here on, an attacker has the key.
     let stolen = lab.publish(&corpus, 1, 200..205)?;
     lab.wait_alert_count(11, SECONDS_MAX)?;
     let follower = lab.client(2).follow_lines(Start::Now)?;
@@ -85,7 +85,7 @@ fn revocation_retracts_stolen_key_writes_and_notifies_subscribers() -> anyhow::R
     let findings = lab.cli(2).run(["doctor", "--json"])?.json()?.to_string();
     ensure!(findings.contains("revoked-entries") && findings.contains(&stolen[0]), "{findings}");
 
-    // What the thief writes on reaches nobody, and nothing comes back with a restart.
+    // The attacker's later writes reach no node, and a restart does not bring retracted alerts back.
     let _ = lab.publish(&corpus, 1, 300..303);
     lab.node_mut(2).stop()?;
     lab.vatra(["fsck", "--dir", &path_arg(lab.node(2).dir())])?.expect_code(0)?;

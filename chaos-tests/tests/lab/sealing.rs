@@ -1,4 +1,4 @@
-//! AMBER and RED between real nodes: who reads, who is refused, and what happens when readers and keys change.
+//! Sealed TLP:AMBER and TLP:RED records on real nodes: access control, audience changes and key rotation.
 
 use std::fs;
 use std::process::Command;
@@ -20,7 +20,7 @@ pub(crate) fn keys_of(lab: &Lab, member: &str) -> String {
     lab.dir().join("lab/members").join(member).display().to_string()
 }
 
-/// Waits until all nodes hold the same entries, whether they can read them or not.
+/// Waits until all nodes store the same entries, whether or not they can decrypt them.
 pub(crate) fn wait_relayed(lab: &Lab) -> anyhow::Result<()> {
     let is_same = || {
         let frontiers = lab.nodes().iter().map(|node| Ok(node.client().status()?["frontier"].clone()));
@@ -29,7 +29,7 @@ pub(crate) fn wait_relayed(lab: &Lab) -> anyhow::Result<()> {
     lab.wait_until(SECONDS_MAX, "equal frontiers", is_same).map(drop)
 }
 
-/// All members sign an epoch with a group of UA and LT.
+/// Adds a group of UA and LT to the charter, in an epoch that all members sign.
 pub(crate) fn add_group(lab: &Lab, name: &str) -> anyhow::Result<()> {
     lab.amend_charter("group", &[name, "UA,LT"])
 }
@@ -51,7 +51,7 @@ fn readdress_widens_narrows_and_unseals_alert() -> anyhow::Result<()> {
         "alert publish --kind threat --severity severe --sector energy --tlp red --title t --to @UA-LT --dry-run";
     assert_eq!(
         lab.cli(UA).run(words.split(' '))?.stdout,
-        "readable by 2 of 3 members: LT, UA; the others relay it unread\n"
+        "readable by 2 of 3 members: LT, UA; the others relay it encrypted\n"
     );
     assert_eq!(lab.client(UA).alert_count()?, 0);
     let mut draft = amber(json!(["@UA-LT"]));
@@ -174,11 +174,11 @@ fn lost_node_cannot_decrypt_after_rekey() -> anyhow::Result<()> {
     assert_eq!(lab.client(stolen).post("/api/v1/alerts", &amber(json!(["UA"])))?.status, 503);
     assert!(lab.client(stolen).status()?["issues"].to_string().contains("sealing-key"));
 
-    // Had it been an honest node that only lacked the new key:
+    // An honest node that only lacked the new key can read the alert once the key is added.
     lab.cli(stolen).run(["node", "key", "add", &text(&rekeyed, "file")])?.expect_code(0)?;
     wait_visible(&lab, stolen, &new)?;
 
-    // Its keys move to the service manager, and its store is made anew without them.
+    // Move the keys to the service manager's credentials, and rebuild the store without them.
     lab.node_mut(stolen).stop()?;
     lab.cli(stolen).run(["fsck"])?.expect_code(0)?;
     let credentials = lab.dir().join("credentials");
@@ -207,7 +207,7 @@ fn amber_import_travels_in_sealed_bundle() -> anyhow::Result<()> {
     assert!(lab.cli(UA).run(["alert", "import", &event])?.stderr.contains("--to"));
     lab.cli(UA).run(["alert", "import", &event, "--to", "LT", "--sector", "energy"])?.expect_code(0)?;
     lab.cli(UA).run(["bundle", "export", &bundle, "--sealed", "--to", "LT"])?.expect_code(0)?;
-    assert!(lab.cli(PL).run(["bundle", "import", &bundle])?.stderr.contains("does not open"));
+    assert!(lab.cli(PL).run(["bundle", "import", &bundle])?.stderr.contains("failed to decrypt the bundle"));
     lab.cli(LT).run(["bundle", "import", &bundle])?.expect_code(0)?;
     lab.wait_until(SECONDS_MAX, "alert", || Ok(lab.client(LT).alert_count()? == 1))?;
     let listed = lab.client(LT).get("/api/v1/alerts?tlp=amber")?.text;

@@ -1,5 +1,8 @@
-//! Twenty secret markers in sealed records are looked for wherever somebody without the key or the clearance can look. The
-//! same story without an audience is the planted leak: there each of them must be found.
+//! Leak detection for sealed records.
+//!
+//! Twenty secret markers are written into sealed records, then searched for in every location that is accessible
+//! without the key or the clearance. The same test without an audience is the positive control: it must find every
+//! marker.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -18,14 +21,14 @@ use vatra_store::{OpenOptions, PageLimits, Store};
 
 use crate::sealing::wait_relayed;
 
-/// The ends of a line of six nodes; those between are the border nodes of UA and LT, and PL.
+/// UA and LT are the ends of a line of six nodes. Between them are their border nodes and the two nodes of PL.
 const UA: usize = 0;
 const LT: usize = 5;
 const BORDERS: [usize; 2] = [1, 4];
 
 struct Search {
     markers: Vec<String>,
-    /// The numbers of the markers that were found, by where.
+    /// Indices of the markers that were found, by location.
     found: BTreeMap<&'static str, BTreeSet<usize>>,
 }
 
@@ -33,7 +36,7 @@ impl Search {
     fn scan(&mut self, location: &'static str, bytes: &[u8]) {
         let text = String::from_utf8_lossy(bytes);
         for (number, marker) in self.markers.iter().enumerate() {
-            // In base64 it may begin at any of three places of a group.
+            // In base64, a marker can start at any of the three byte offsets of a group.
             let base64 = (0..3).map(|skip| BASE64_STANDARD_NO_PAD.encode(&marker[skip..skip + 12]));
             if base64.chain([marker.clone(), hex::encode(marker)]).any(|form| text.contains(&form)) {
                 self.found.entry(location).or_default().insert(number);
@@ -45,13 +48,14 @@ impl Search {
         if path.is_dir() {
             return fs::read_dir(path)?.try_for_each(|item| self.scan_files(&item?.path()));
         }
-        // Most of a small store is empty.
+        // Skip zeroed blocks, which make up most of a small store.
         let bytes = fs::read(path)?;
         self.scan("files", &Vec::from_iter(bytes.chunks(512).filter(|block| *block != [0; 512])).concat());
         Ok(())
     }
 
-    /// Entries are also all that frames between nodes carry of records.
+    /// Scans the entries and documents of a store. This also covers mesh frames, which carry record data only as
+    /// entries.
     fn scan_store(&mut self, path: &Path) -> anyhow::Result<()> {
         let store = Store::open(path, OpenOptions::default())?;
         let (snapshot, mut packer) = (store.reader().snapshot()?, Packer::new());
@@ -80,7 +84,7 @@ impl Search {
     }
 }
 
-/// UA writes an alert and a contact, edits both, and LT answers; gives the alert's id.
+/// Creates and edits an alert and a contact at UA, and responds from LT, using the markers `m`. Returns the alert's ID.
 fn write(lab: &Lab, m: &[String], tlp: &str, audience: &Value) -> anyhow::Result<String> {
     let ua = lab.client(UA);
     let alert = json!({
@@ -145,7 +149,7 @@ fn search(tlp: &str, audience: &Value) -> anyhow::Result<BTreeMap<&'static str, 
         search.scan_store(&lab.node(node).dir().join("store"))?;
     }
     lab.cli(LT).run(["node", "backup", "--to", &lab.dir().join("backup").display().to_string()])?.expect_code(0)?;
-    // Stores, journals, logs, bundles and the backup.
+    // This covers stores, journals, logs, bundles and the backup.
     search.scan_files(lab.dir())?;
     Ok(search.found)
 }

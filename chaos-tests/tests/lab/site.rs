@@ -1,4 +1,5 @@
-//! A site of three nodes: serials, claims and named subscriptions go on when one is lost, and alerts when two are.
+//! A site of three nodes. Serials, claims and named subscriptions survive the loss of one node, and alerts the loss of
+//! two.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +12,7 @@ use ureq::http::Method;
 
 const SECONDS_MAX: u64 = 30;
 
-/// Three nodes that all vote, and their places in the lab, the leader first.
+/// Starts a site of three voters. Returns the lab and their indices, leader first.
 fn site() -> anyhow::Result<(Lab, [usize; 3])> {
     let lab = Lab::running(&LabConfig { nodes_per_site: 3, ..LabConfig::of(&["UA"]) })?;
     let mut leader = None;
@@ -49,7 +50,7 @@ fn claims_and_serials_survive_leader_loss_and_alerts_need_no_quorum() -> anyhow:
     })?;
 
     lab.node_mut(second).kill()?;
-    // More than the node has numbers at hand for.
+    // Publish more alerts than the node has reserved serial numbers for.
     ids.extend(lab.publish(&corpus, third, 6..80)?);
     assert_eq!(lab.client(third).post(&path, &json!({"by": "Iryna"}))?.status, 503);
     assert!(lab.client(third).alert(&ids[79])?["serial"].is_null());
@@ -107,7 +108,7 @@ fn named_subscription_fails_over_and_rejects_other_tokens() -> anyhow::Result<()
             .map(|line| Ok(text(&serde_json::from_str::<Value>(line)?, "subject")))
             .collect()
     };
-    // An alert that gets its serial late has two events.
+    // An alert whose serial is assigned late produces two events.
     let publish = |lab: &Lab, node: usize, numbers| -> anyhow::Result<(BTreeSet<String>, u64)> {
         let position = || lab.client(node).status()?["position"].as_u64().context("the status has no position");
         let (before, ids) = (position()?, lab.publish(&corpus, node, numbers)?);

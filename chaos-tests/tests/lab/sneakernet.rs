@@ -1,4 +1,4 @@
-//! Entries carried by hand between nodes that never had a link.
+//! Sneakernet: bundles carry entries between nodes that have never been connected.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -11,12 +11,12 @@ use chaos_tests::lab::{CommandOutput, Lab, LabConfig, Topology};
 use serde_json::Value;
 
 const SECONDS_MAX: u64 = 30;
-/// LT and PL are linked; UA knows nobody and nobody knows UA.
+/// LT and PL are connected. UA has no peers and is no node's peer.
 const LT: usize = 0;
 const PL: usize = 1;
 const UA: usize = 2;
 
-/// A running lab in which UA is on its own.
+/// Starts a lab in which UA is isolated.
 fn lab() -> anyhow::Result<Lab> {
     let mut lab = Lab::new(&LabConfig::of(&["LT", "PL", "UA"]).with_topology(Topology::Line))?;
     keep_peers(lab.node(PL).dir(), 1)?;
@@ -27,7 +27,7 @@ fn lab() -> anyhow::Result<Lab> {
     Ok(lab)
 }
 
-/// Takes all peers but the first few out of a node's configuration.
+/// Removes all but the first `count` peers from a node's configuration.
 fn keep_peers(dir: &Path, count: usize) -> anyhow::Result<()> {
     let path = dir.join("node.toml");
     let text = fs::read_to_string(&path)?;
@@ -48,7 +48,7 @@ fn bundle(lab: &Lab, index: usize, arguments: &[&str]) -> anyhow::Result<Command
     lab.cli(index).run(["bundle", "--json"].into_iter().chain(arguments.iter().copied()))
 }
 
-/// Exports a bundle of a node; gives its file and what was said of it.
+/// Exports a bundle from a node, and returns its path and the export summary.
 fn export(lab: &Lab, index: usize, name: &str, more: &[&str]) -> anyhow::Result<(PathBuf, Value)> {
     let path = lab.dir().join(name);
     let file = path_arg(&path);
@@ -60,7 +60,7 @@ fn import(lab: &Lab, index: usize, path: &Path) -> anyhow::Result<Value> {
     bundle(lab, index, &["import", &path_arg(path), "--force"])?.expect_code(0)?.json()
 }
 
-/// The frontier file of a node, as a shell makes it.
+/// Writes the frontier file of a node by redirecting standard output, as a shell would.
 fn frontier(lab: &Lab, index: usize) -> anyhow::Result<PathBuf> {
     let path = lab.dir().join(format!("{}.frontier", lab.node(index).name()));
     let mut command = Command::new(lab.binary());
@@ -72,7 +72,7 @@ fn frontier(lab: &Lab, index: usize) -> anyhow::Result<PathBuf> {
     Ok(path)
 }
 
-/// What must be as before when a bundle was refused.
+/// Returns the parts of a node's status that a rejected bundle must not change.
 fn state(lab: &Lab, index: usize) -> anyhow::Result<(Value, Value, Value, Value)> {
     let status = lab.client(index).status()?;
     let of = |name: &str| status[name].clone();
@@ -88,7 +88,7 @@ fn bundles_sync_disconnected_nodes_and_replicate_onwards() -> anyhow::Result<()>
     publish(&lab, PL, &corpus, 200..210)?;
     lab.wait_converged(&[LT, PL], SECONDS_MAX)?;
 
-    // There: UA hands a memory stick to LT, and PL hears of it over the link.
+    // UA sends a bundle to LT, which replicates it to PL over their link.
     let (there, exported) = export(&lab, UA, "ua.bundle", &[])?;
     let imported = import(&lab, LT, &there)?;
     assert_eq!((&imported["new"], &imported["refused"]), (&exported["entries"], &0.into()), "{imported}");
@@ -97,7 +97,7 @@ fn bundles_sync_disconnected_nodes_and_replicate_onwards() -> anyhow::Result<()>
     let metrics = lab.client(LT).get("/metrics")?.text;
     assert_eq!(metric_sum(&metrics, "vatra_bundles_imported_total"), Some(1));
 
-    // The receipt says who took what.
+    // The receipt records which member imported which bundle.
     let receipt = lab.dir().join("ua.bundle.receipt");
     let charter = path_arg(&lab.node(UA).dir().join("charter.vatra"));
     let inspected = lab.vatra(["bundle", "inspect", "--json", &path_arg(&receipt), "--charter", &charter])?;
@@ -105,7 +105,7 @@ fn bundles_sync_disconnected_nodes_and_replicate_onwards() -> anyhow::Result<()>
     assert_eq!((&inspected["kind"], &inspected["giver"]["member"]), (&"receipt".into(), &"LT".into()));
     assert_eq!((&inspected["intake"]["bundle"], &inspected["intake"]["new"]), (&exported["bundle"], &imported["new"]));
 
-    // And back: LT leaves out what UA's frontier file covers, which is all that UA wrote.
+    // In the other direction, LT omits the entries covered by UA's frontier file, which are all of UA's own.
     let frontier = frontier(&lab, UA)?;
     let (back, exported_back) = export(&lab, LT, "lt.bundle", &["--since", &path_arg(&frontier)])?;
     let (_, all) = export(&lab, LT, "lt-all.bundle", &[])?;
@@ -115,7 +115,7 @@ fn bundles_sync_disconnected_nodes_and_replicate_onwards() -> anyhow::Result<()>
     assert_eq!((&imported["new"], &imported["held"]), (&exported_back["entries"], &0.into()), "{imported}");
     lab.wait_alert_count(70, SECONDS_MAX)?;
 
-    // The next stick has only what is new since LT's receipt.
+    // The next bundle contains only the entries written since LT's receipt.
     publish(&lab, UA, &corpus, 300..303)?;
     let (next, exported) = export(&lab, UA, "ua-2.bundle", &["--since", &path_arg(&receipt)])?;
     let imported = import(&lab, LT, &next)?;
@@ -136,14 +136,14 @@ fn bundle_import_is_idempotent() -> anyhow::Result<()> {
     let again = import(&lab, LT, &path)?;
     assert_eq!((&again["new"], &again["held"]), (&0.into(), &exported["entries"]), "{again}");
     assert_eq!(state(&lab, LT)?, before);
-    // An older one after a newer one is no harm either, and one's own entries are held.
+    // Importing an older bundle after a newer one, or a node's own bundle, is also harmless.
     publish(&lab, UA, &corpus, 10..12)?;
     let (newer, _) = export(&lab, UA, "ua-2.bundle", &[])?;
     import(&lab, LT, &newer)?;
     assert_eq!(import(&lab, LT, &path)?["new"], 0);
     assert_eq!(import(&lab, UA, &path)?["new"], 0);
     lab.wait_alert_count(12, SECONDS_MAX)?;
-    // A member that is known to hold everything gets nothing: LT has heard PL's beacons.
+    // The bundle for an up-to-date member is empty. LT knows PL's frontier from its beacons.
     lab.wait_until(SECONDS_MAX, "empty bundle for PL", || {
         let (_, empty) = export(&lab, LT, "pl.bundle", &["--for", "PL", "--force"])?;
         Ok(empty["entries"] == 0)
@@ -177,14 +177,14 @@ fn corrupt_and_foreign_bundles_are_rejected_without_side_effects() -> anyhow::Re
         expect_rejected(&format!("flipped-{offset}"), &flipped, "nothing was changed")?;
     }
     for len in [4, 500, good.len() / 2, good.len() - 1] {
-        let expected = if len < 9 { "no bundle" } else { "cut off" };
+        let expected = if len < 9 { "not a bundle" } else { "truncated" };
         expect_rejected(&format!("cut-{len}"), &good[..len], expected)?;
     }
     let doubled = [good.as_slice(), &good].concat();
-    expect_rejected("doubled", &doubled, "follow the bundle's end")?;
-    expect_rejected("other", b"PK\x03\x04 this is another kind of file", "no bundle")?;
+    expect_rejected("doubled", &doubled, "data after the end of the bundle")?;
+    expect_rejected("other", b"PK\x03\x04 this is another kind of file", "not a bundle")?;
 
-    // Another federation's bundle is a good one, but not here.
+    // A bundle from another federation is well-formed, but is rejected here.
     let mut others = Lab::new(&LabConfig::of(&["UA"]))?;
     others.start_all()?;
     publish(&others, 0, &corpus, 0..3)?;
@@ -194,16 +194,16 @@ fn corrupt_and_foreign_bundles_are_rejected_without_side_effects() -> anyhow::Re
     ensure!(outcome.stderr.contains("another federation"), "{}", outcome.stderr);
     ensure!(state(&lab, LT)? == before, "a foreign bundle changed the node's state");
     for (name, since, expected) in [
-        ("foreign", frontier(&others, 0)?, "another federation"),
-        ("bundle", path.clone(), "no receipt or frontier file"),
-        ("own", frontier(&lab, LT)?, "this node's own"),
+        ("foreign", frontier(&others, 0)?, "a different federation"),
+        ("bundle", path.clone(), "not a receipt or frontier file"),
+        ("own", frontier(&lab, LT)?, "was signed by this node"),
     ] {
         let file = lab.dir().join(name);
         let outcome = bundle(&lab, LT, &["export", &path_arg(&file), "--since", &path_arg(&since)])?.expect_code(1)?;
         ensure!(outcome.stderr.contains(expected) && !file.exists(), "{name}: {}", outcome.stderr);
     }
 
-    // What was refused keeps nobody from taking the good one, and nothing is left behind.
+    // The valid bundle can still be imported after the rejections, and no temporary file remains.
     import(&lab, LT, &path)?;
     lab.wait_until(SECONDS_MAX, "UA's alerts", || Ok(lab.client(LT).alert_count()? == 20))?;
     ensure!(!lab.node(LT).dir().join("bundle.spool").exists(), "the spool file was not removed");
@@ -225,7 +225,7 @@ fn bundle_import_can_be_repeated_after_kill() -> anyhow::Result<()> {
     command.args(["bundle", "import", &path_arg(&path), "--dir", &path_arg(lab.node(LT).dir())]);
     let mut importing = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
     let spool = lab.node(LT).dir().join("bundle.spool");
-    // From here on any moment is a good one to be killed in.
+    // Once the import has started, any moment is suitable for the kill.
     lab.wait_until(SECONDS_MAX, "start of the import", || Ok(spool.exists() || lab.client(LT).alert_count()? > 0))?;
     lab.node_mut(LT).kill()?;
     importing.wait()?;
@@ -241,7 +241,7 @@ fn bundle_import_can_be_repeated_after_kill() -> anyhow::Result<()> {
 #[test]
 fn bundle_applies_newer_charter_before_entries() -> anyhow::Result<()> {
     let mut lab = lab()?;
-    // The federation takes EE in; only UA has heard of it.
+    // The federation admits EE, but only UA has the new charter.
     let home = lab.dir().join("lab/members");
     let (ee, draft, charter) =
         (home.join("ee"), path_arg(&lab.dir().join("draft-2")), lab.node(UA).dir().join("charter.vatra"));
@@ -264,7 +264,7 @@ fn bundle_applies_newer_charter_before_entries() -> anyhow::Result<()> {
     assert_eq!((&imported["charter_advanced"], &imported["charter_epoch"]), (&true.into(), &2.into()), "{imported}");
     assert_eq!(lab.client(LT).status()?["charter_epoch"], 2);
     lab.wait_until(SECONDS_MAX, "newer charter at PL", || Ok(lab.client(PL).status()?["charter_epoch"] == 2))?;
-    // An older charter in a bundle takes nothing back.
+    // A bundle does not replace the charter with an older or equal one.
     let (old, _) = export(&lab, PL, "pl.bundle", &[])?;
     assert_eq!(import(&lab, UA, &old)?["charter_advanced"], false);
     Ok(())

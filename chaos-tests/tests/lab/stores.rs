@@ -1,4 +1,4 @@
-//! Stores put back, wiped or damaged: a member is never muted and nothing acknowledged is lost.
+//! Restored, wiped and corrupt stores. The member can always keep writing, and no acknowledged write is lost.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -51,7 +51,7 @@ fn restored_store_directory_starts_new_incarnation() -> anyhow::Result<()> {
     fs::remove_dir_all(&store)?;
     copy_dir(&backup, &store)?;
     lab.start(0)?;
-    // Writes at once, before the lost tail is pulled back from LT.
+    // Write immediately, before the lost tail of the log is fetched from LT.
     publish(&lab, &corpus, 20..30)?;
     lab.wait_alert_count(30, SECONDS_MAX)?;
     assert_ne!(incarnation(&lab)?, before, "the rolled-back store kept its incarnation");
@@ -82,7 +82,7 @@ fn fsck_passes_intact_store_and_reports_corruption() -> anyhow::Result<()> {
     lab.node_mut(0).kill()?;
     lab.cli(0).run(["fsck"])?.expect_code(0)?;
 
-    // Turn bits all over the engine's file, its header apart.
+    // Flip bits throughout the engine's file, except in its header.
     let path = lab.node(0).dir().join("store/store.redb");
     let mut bytes = fs::read(&path)?;
     for offset in (64 * 1024..bytes.len()).step_by(509) {
@@ -94,13 +94,13 @@ fn fsck_passes_intact_store_and_reports_corruption() -> anyhow::Result<()> {
     let outcome = lab.cli(0).run(["fsck"])?;
     assert_eq!(outcome.code, Some(1), "{outcome:?}");
     assert!(
-        format!("{}{}", outcome.stdout, outcome.stderr).contains("damage"),
+        format!("{}{}", outcome.stdout, outcome.stderr).contains("corrupt"),
         "the corruption is not reported: {outcome:?}"
     );
     Ok(())
 }
 
-/// Turns a bit in every copy of these bytes in the file of a stopped node's store.
+/// Flips one bit in every occurrence of `bytes` in the store file of a stopped node.
 fn flip(lab: &Lab, node: usize, bytes: &[u8]) -> anyhow::Result<()> {
     let path = lab.node(node).dir().join("store/store.redb");
     let mut content = fs::read(&path)?;
@@ -117,9 +117,9 @@ fn node_rebuilds_store_after_metadata_corruption() -> anyhow::Result<()> {
     publish(&lab, &corpus, 0..20)?;
     lab.wait_alert_count(20, SECONDS_MAX)?;
     let (digest, store) = (lab.client(1).digest()?, lab.node(1).dir().join("store"));
-    // Nobody else is there to give anything back.
+    // Stop the peer, so that the repair cannot rely on it.
     lab.node_mut(0).stop()?;
-    // Each time that the operator has looked at the disk and removed what was kept.
+    // The repair can run again once the operator has removed the store saved by the previous repair.
     for _ in 0..2 {
         lab.node_mut(1).stop()?;
         let rows = Store::open(&store, OpenOptions::default())?.reader().log_rows()?.rows;
@@ -132,7 +132,7 @@ fn node_rebuilds_store_after_metadata_corruption() -> anyhow::Result<()> {
             let paths = paths.collect::<std::io::Result<Vec<_>>>()?;
             Ok(paths.into_iter().find(|path| path.to_string_lossy().contains("store.before-repair-")))
         };
-        // It is away for a moment meanwhile.
+        // The API is briefly unavailable during the repair.
         let is_repaired = || Ok(saved_store()?.is_some() && lab.client(1).digest().is_ok_and(|now| now == digest));
         lab.wait_until(SECONDS_MAX, "rebuilt store", is_repaired)?;
         assert_eq!(lab.client(1).status()?["store"]["damaged"], 0);

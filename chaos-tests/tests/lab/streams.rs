@@ -1,4 +1,4 @@
-//! Streams: at least once, in the node's order, no hole over the end of a node.
+//! Event streams: at-least-once delivery in the node's order, without gaps across a node's restart.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
@@ -51,7 +51,8 @@ fn catching_up_subscriber_never_sees_cancelled_alert_reactivate() -> anyhow::Res
     let corpus = Corpus::load()?;
     let mut lab = Lab::running(&LabConfig::of(&["UA"]))?;
     let id = lab.client(0).publish(&corpus.alert(0))?.id;
-    // Its create is now in the store alone. What follows is in memory too, and longer than one read of the store.
+    // After the restart, the create is only in the store. The later events are also cached in memory, and span more
+    // than one read of the store.
     lab.node_mut(0).kill()?;
     lab.start(0)?;
     let live = lab.client(0).follow(Start::Now)?;
@@ -163,7 +164,7 @@ fn stalled_subscribers_do_not_affect_others() -> anyhow::Result<()> {
         lab.client(0).bulk(corpus.lines(first..first + 5_000))?;
     }
     follower.wait(SECONDS_MAX, "10,000 alerts despite stalled subscribers", |events| {
-        // Checkpoints are events, too; the whole set is only made when it can be complete.
+        // Checkpoints count as events too. Build the set only when it could be complete.
         events.len() >= 10_000 && created(events).len() == 10_000
     })?;
     let grown = lab.node(1).usage()?.rss_bytes.saturating_sub(before);
@@ -177,7 +178,7 @@ fn invalid_cursor_causes_error_or_explicit_reset() -> anyhow::Result<()> {
     for cursor in ["nonsense", "0000000000000000.1", "%00", "-1"] {
         let result = lab.client(0).follow(Start::After(cursor.to_owned()));
         match result {
-            // A refusal names the cursor; a stream must start with an explicit reset.
+            // An error must mention the cursor, and a stream must start with an explicit reset.
             Err(error) => assert!(format!("{error:#}").contains("cursor"), "{cursor}: {error:#}"),
             Ok(follower) => {
                 follower.wait(SECONDS_MAX, "a reset", |events| {

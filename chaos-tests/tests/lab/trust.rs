@@ -1,4 +1,4 @@
-//! Who is let in: a federation made by hand links, a foreign key never does.
+//! Admission: the nodes of a manually founded federation connect, and a node with a foreign key never does.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -10,14 +10,14 @@ use chaos_tests::lab::wire::metric_sum;
 use chaos_tests::lab::{Lab, LabConfig, Topology};
 
 const SECONDS_MAX: u64 = 20;
-/// How long a foreigner is watched.
+/// Time for which the foreign node is observed.
 const WATCH: Duration = Duration::from_secs(6);
 
 fn path_arg(path: &Path) -> String {
     path.display().to_string()
 }
 
-/// Makes a member's keys; gives its folder.
+/// Generates the keys of a member and returns its directory.
 fn make_member(lab: &Lab, code: &str) -> anyhow::Result<PathBuf> {
     let dir = lab.dir().join("members").join(code);
     let (out, name) = (path_arg(&dir), format!("Centre of {code}"));
@@ -25,7 +25,8 @@ fn make_member(lab: &Lab, code: &str) -> anyhow::Result<PathBuf> {
     Ok(dir)
 }
 
-/// Drafts a charter over public member files, has some members sign it and writes it.
+/// Drafts a charter from the `public` member files, signs it as `signers`, and returns the path of the verified
+/// charter.
 fn make_charter(lab: &Lab, name: &str, public: &[PathBuf], signers: &[PathBuf]) -> anyhow::Result<PathBuf> {
     let draft = path_arg(&lab.dir().join(format!("{name}.draft")));
     let charter = lab.dir().join(format!("{name}.charter"));
@@ -40,7 +41,7 @@ fn make_charter(lab: &Lab, name: &str, public: &[PathBuf], signers: &[PathBuf]) 
     Ok(charter)
 }
 
-/// Makes a node at the addresses that the lab has for its next one, and takes it in.
+/// Initialises a node on the lab's next free addresses, adds it to the lab, and returns its index.
 fn make_node(lab: &mut Lab, member: &Path, code: &str, charter: &Path) -> anyhow::Result<usize> {
     let (mesh, api) = lab.addresses(lab.len());
     let name = format!("{}-9", code.to_lowercase());
@@ -69,7 +70,7 @@ fn make_node(lab: &mut Lab, member: &Path, code: &str, charter: &Path) -> anyhow
     lab.adopt(&name, code, &dir)
 }
 
-/// Tells one node about another one's certificate and address.
+/// Configures node `index` with the certificate and address of another node.
 fn introduce(lab: &Lab, index: usize, other_dir: &Path, other_mesh: &str) -> anyhow::Result<()> {
     let output = lab.vatra(["node", "show", "--dir", &path_arg(other_dir)])?.expect_code(0)?;
     let certificate = lab.dir().join("certificate");
@@ -117,7 +118,7 @@ fn foreign_key_never_connects() -> anyhow::Result<()> {
     let mut lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
     let digest = lab.client(0).digest()?;
 
-    // The foreigners' own charter admits UA, so that only UA's refusal keeps them out.
+    // The foreign charter admits UA, so only UA's rejection keeps the foreign node out.
     let foreigners = [make_member(&lab, "XX")?, make_member(&lab, "YY")?];
     let ua_public = lab.dir().join("lab/members/ua/member.toml");
     let public = [foreigners[0].join("member.toml"), foreigners[1].join("member.toml"), ua_public];
@@ -146,5 +147,5 @@ fn foreign_key_never_connects() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The counter in /metrics of what a node refused of its peers.
+/// The metric that counts input rejected from peers.
 const REJECTS_METRIC: &str = "vatra_rejects_total";

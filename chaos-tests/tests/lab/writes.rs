@@ -1,4 +1,4 @@
-//! Who may write what, and that no write is lost or overwritten without a word.
+//! Write authorisation and concurrency control: no write is lost or overwritten silently.
 
 use std::fs;
 
@@ -12,7 +12,7 @@ fn alert(title: &str) -> Value {
     json!({"kind": "outage", "title": title, "severity": "minor", "sectors": ["energy"], "tlp": "green"})
 }
 
-/// A lab of one node that knows a token for each role, cleared for TLP:CLEAR only.
+/// Starts one node with a token for each role, each cleared for TLP:CLEAR only.
 fn lab_with_tokens() -> anyhow::Result<Lab> {
     let mut lab = Lab::new(&LabConfig::of(&["UA"]))?;
     let file = lab.node(0).dir().join("node.toml");
@@ -59,7 +59,7 @@ fn records_above_token_clearance_appear_nonexistent() -> anyhow::Result<()> {
         let body = if body.is_null() { Vec::new() } else { body.to_string().into_bytes() };
         let response = cleared.send(method.clone(), &path, "application/json", body.clone())?;
         ensure!(response.status == 404, "{method} {path}: {} {}", response.status, response.text);
-        // Nothing tells it from a record that never was.
+        // The response must be identical to the one for a record that never existed.
         let other = path.replace(&id, &unknown).replace(&text(&before.1, "id"), &unknown);
         let nonexistent = cleared.send(method.clone(), &other, "application/json", body)?;
         let same = response.text.replace(&id, &unknown).replace(&text(&before.1, "id"), &unknown);
@@ -67,7 +67,7 @@ fn records_above_token_clearance_appear_nonexistent() -> anyhow::Result<()> {
     }
     assert_eq!(cleared.post("/api/v1/alerts", &hidden)?.status, 403, "a token cannot write above its clearance");
     hidden["tlp"] = "clear".into();
-    // The id that it has elsewhere does not give it away, nor can the alert be changed by it.
+    // The external ID neither reveals the hidden alert's ID nor allows changing the alert.
     let conflict = cleared.post("/api/v1/alerts", &hidden)?;
     ensure!(conflict.status == 409 && !conflict.text.contains(&id), "{} {}", conflict.status, conflict.text);
     let conflict = cleared.json(Method::PUT, "/api/v1/alerts/by-external-id/desk:7", &hidden)?;
@@ -117,10 +117,10 @@ fn cli_accepts_id_prefixes_and_reference_codes() -> anyhow::Result<()> {
     let id = text(&contact, "id");
     run(&["contact", "update", &id[..8], "--name", "Night desk"])?;
     run(&["contact", "remove", &id[..8]])?;
-    // Also when it has left.
+    // The prefix also resolves after the contact has been removed.
     assert_eq!(run(&["contact", "show", &id[..8], "--json"])?.json()?["name"], "Night desk");
     let unknown = lab.cli(0).run(["alert", "show", "ZZZZ-ZZZZ"])?.expect_code(1)?;
-    ensure!(unknown.stderr.contains("no alert whose id begins with ffffffffff is held here"), "{}", unknown.stderr);
+    ensure!(unknown.stderr.contains("no alert matches ID ffffffffff on this node"), "{}", unknown.stderr);
     Ok(())
 }
 

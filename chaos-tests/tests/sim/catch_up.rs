@@ -1,11 +1,12 @@
-//! Simulated catch-up: urgent first, nothing twice, nobody can stall it, bounded cost.
+//! Catch-up (anti-entropy): urgent entries come first, nothing is fetched twice, no peer can stall it, and its cost is
+//! bounded.
 
 use chaos_tests::sim::{Setup, Shape, Topology, World, seeds};
 use vatra_model::wire::Message;
 use vatra_model::{Class, LogId};
 use vatra_replica::{Cost, Input};
 
-/// A backlog of so many entries at node 0 that node 1 lacks.
+/// Creates a partitioned world in which node 1 is missing `entries` entries of node 0.
 fn backlog(seed: u64, entries: u64, shape: Shape) -> World {
     let mut world = World::new(Setup { views: false, ..Setup::new(seed, 2) });
     world.reshape(0, 1, shape);
@@ -26,7 +27,7 @@ fn stores(world: &World, node: usize, log: LogId, seq: u64) -> bool {
 #[test]
 fn flash_overtakes_backlog_of_five_thousand() {
     for seed in seeds(300, 1) {
-        // 256 kbit/s and 600 ms there and back: the backlog takes most of a minute.
+        // At 256 kbit/s with a 600 ms round trip, the backlog takes almost a minute.
         let mut world = backlog(seed, 5_000, Shape::SATELLITE);
         world.heal_all();
         world.run_until(20_000, |world| world.nodes[1].disk.durable().entries.len() > 200).expect("catch-up begins");
@@ -100,7 +101,7 @@ fn false_heights_cause_no_stall_or_request_storm() {
         world.work_for(20, 20);
         world.heal_all();
         world.run_until(10_000, |world| world.is_up(2, 0) && world.is_up(2, 1)).expect("the nodes connect");
-        // Node 1 claims heights of node 0's log, and of a log that does not exist, that nobody can hold.
+        // Node 1 claims impossible heights for the log of node 0 and for a nonexistent log.
         let liar = world.nodes[1].key();
         let log = world.nodes[0].replica().expect("the node is running").own_log();
         let before = world.tally.messages_of("want");

@@ -1,4 +1,4 @@
-//! The simulator's own invariants can fail: each is shown something that breaks it.
+//! Negative tests of the invariant checkers: each is given a state that violates its invariant.
 
 use chaos_tests::sim::checks::r4_traffic;
 use chaos_tests::sim::{Setup, Shape, World, checks};
@@ -103,7 +103,7 @@ fn write_failure_after_restart_is_detected() {
 #[test]
 fn excess_traffic_is_detected() {
     let mut world = World::new(Setup { cost: Cost::Metered, shape: Shape::SATELLITE, ..Setup::new(1, 3) });
-    // Until all know who is linked with whom, two may push the same.
+    // Until all nodes know the topology, two of them may push the same entry.
     world.run_for(150_000);
     let before = world.tally.clone();
     world.work_for(30, 30);
@@ -121,7 +121,7 @@ fn excess_traffic_is_detected() {
     world.run_for(60_000);
     let (peak, violations) = r4_traffic::check_idle(&world, &idle, 60.0);
     assert!(peak.is_some_and(|bits| bits > 0.0) && violations.is_empty(), "{peak:?} {violations:?}");
-    // The same bytes in a second are too many.
+    // The same bytes within one second exceed the limit.
     assert!(mentions(&r4_traffic::check_idle(&world, &idle, 1.0).1, "on the idle metered link"));
 }
 
@@ -141,12 +141,12 @@ fn repeated_empty_responses_are_detected() {
             let tracker = world.monitor.requests.entry((0, 1)).or_default();
             let classes = vatra_model::wire::WantClasses::All;
             tracker.on_sent(&Message::Want(Want { request, log, from: 0, to: 1, classes, budget: 1 }));
-            // Every other one is answered with something.
+            // Every second request receives entries.
             if request % 2 == 0 {
                 tracker.on_entries(request);
             }
             tracker.on_done(request);
-            // Nobody asked for this.
+            // A second `Done` matches no outstanding request and must not be counted.
             tracker.on_done(request);
             world.run_for(10);
         }

@@ -1,4 +1,4 @@
-//! Erasing, pruning and exercises under cuts, restores and clones: in every order, and in drawn ones.
+//! Erasure, pruning and exercises under partitions, restores and clones, in every order and in random sequences.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +18,7 @@ use vatra_store::{MemoryDisk, MemoryFence, Space};
 const MEMBERS: usize = 3;
 const RETENTION_MS: u64 = 400_000;
 
-/// Sealed alerts and exercises are of the first two members; the third relays them.
+/// The kind of an alert. Sealed and exercise alerts are addressed to the first two members, and the third relays them.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Kind {
     Open,
@@ -87,7 +87,7 @@ impl Harness {
         {
             let draft = json!({"kind": "outage", "title": "Grid", "severity": "severe", "sectors": ["energy"], "tlp": "green",
                 "audience": (kind != Kind::Open).then_some(["M00", "M01"]), "exercise": (kind == Kind::Exercise).then_some("LANTERN")});
-            // Two share an entry, and may have different fates.
+            // The two alerts share one entry, but may later be ended or erased independently.
             let ops = vec![self.mesh.create(node, &draft)?, self.mesh.create(node, &draft)?];
             self.alerts.extend(
                 self.mesh.call(node, ops)?.into_iter().map(|record| (record, (site, kind, AlertState::Active))),
@@ -96,7 +96,7 @@ impl Harness {
         Ok(())
     }
 
-    /// Tries an operation on half of the alerts; the node refuses those that it may not change.
+    /// Submits `op` for a random half of the alerts. The node rejects those that it may not change.
     fn change(&mut self, node: usize, new_state: Option<AlertState>, op: impl Fn(RecordId) -> LocalOp) -> Result<()> {
         let ops = self.alerts.keys().filter(|_| self.mesh.rng.permille(500)).map(|record| op(*record)).collect();
         for record in self.mesh.call(node, ops)? {
@@ -107,7 +107,7 @@ impl Harness {
         Ok(())
     }
 
-    /// Before a store is lost, one other node gets what it has acknowledged.
+    /// Replicates the acknowledged writes of `node` to one other node, before its store is lost.
     fn replicate_to_peer(&mut self, node: usize) -> Result<()> {
         self.mesh.link(node, (self.mesh.hosts[node].site + 1) % MEMBERS);
         self.mesh.run(60_000)
@@ -164,7 +164,7 @@ impl Harness {
         Ok(())
     }
 
-    /// A copy of a whole machine writes beside it, which may fork its logs, and is switched off again.
+    /// Runs a clone of a whole host alongside the original, which may fork its logs, then removes the clone.
     fn clone_host(&mut self, node: usize) -> Result<()> {
         let disk = MemoryDisk::new();
         disk.restore(&self.mesh.hosts[node].disk.image());
@@ -180,7 +180,7 @@ impl Harness {
         Ok(())
     }
 
-    /// The records of which a node has a change that it can read, by its entries and not by its indexes.
+    /// Returns the records for which `node` has a readable change, by scanning its entries rather than its indexes.
     fn stored(&self, node: usize) -> Result<BTreeSet<RecordId>> {
         let (views, mut records) = (self.mesh.hosts[node].core.views(), BTreeSet::new());
         for key in self.mesh.hosts[node].disk.keys(Space::Entries) {
@@ -204,7 +204,7 @@ impl Harness {
 
     fn check(&self, is_old: bool) -> Result<()> {
         let first = &self.mesh.hosts[0].core;
-        // Nothing past a fork is pruned.
+        // Entries past a fork are never pruned.
         let is_pruned = is_old && first.views().origins.forks().is_empty();
         for (node, host) in self.mesh.hosts.iter().enumerate() {
             let (stored, views, mut visible) = (self.stored(node)?, host.core.views(), 0);
@@ -259,7 +259,7 @@ impl Harness {
         Ok(())
     }
 
-    /// Nodes prune whenever their time has come, so a checkpoint may just be on its way.
+    /// Checks the mesh, with one retry. Nodes prune on their own timers, so a checkpoint may still be in flight.
     fn check_with_retry(&mut self, is_old: bool) -> Result<()> {
         self.check(is_old).or_else(|_| {
             self.mesh.run(1_500)?;
@@ -303,6 +303,7 @@ fn run_permutations(orders: std::ops::Range<usize>) -> Result<()> {
             vec![(Step::Erase, 0), (Step::Age, 0), (Step::Cut, 1), (Step::Restore, node), (Step::Clone, order % 2)],
             order,
         );
+        // Decode `order` in the factorial number system to select a permutation of the five steps.
         let steps = Vec::from_iter((1..=left.len()).rev().map(|count| {
             let step = left.remove(rest % count);
             rest /= count;

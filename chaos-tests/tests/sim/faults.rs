@@ -1,12 +1,11 @@
-//! Simulated faults: cuts of every kind, crashes, full disks, old copies; nothing acknowledged is lost and all
-//! meet again.
+//! Partitions, crashes, full disks and restored backups. No acknowledged write is lost, and all nodes converge.
 
 use chaos_tests::sim::disk::Keep;
 use chaos_tests::sim::{Setup, Shape, Topology, World, seeds};
 use vatra_model::Class;
 use vatra_replica::Event;
 
-/// Time for all to hold the same after the last fault has ended, in milliseconds.
+/// Maximum time to converge after the last fault has ended, in milliseconds.
 const SETTLE_MS: u64 = 10_000;
 
 #[test]
@@ -114,7 +113,7 @@ fn restored_backup_starts_new_incarnation() {
         world.converge(SETTLE_MS);
         let before = world.nodes[0].replica().expect("the node is running").incarnation();
 
-        // The copy comes back while nobody can be asked, and people go on writing.
+        // Restore the backup while no peer is reachable, and keep writing.
         world.crash(0, Keep::Unsynced);
         world.isolate(&[0]);
         world.restore(0, old);
@@ -133,7 +132,7 @@ fn restored_backup_starts_new_incarnation() {
 
 #[test]
 fn peers_reveal_restore_that_fence_misses() {
-    // Neither fence nor boot number shows it: the copy is of the present run.
+    // The backup is from the current run, so neither the fence nor the boot number reveals the restore.
     for seed in seeds(220, 6) {
         let mut world = World::new(Setup::new(seed, 3));
         world.run_for(1_000);
@@ -175,7 +174,7 @@ fn entries_beyond_gap_survive_restart() {
         let linked =
             world.run_until(10_000, |world| world.is_up(0, 1) && world.nodes[1].disk.durable().entries.len() > 100);
         assert!(linked.is_some(), "seed {seed}: catch-up did not begin");
-        // A flash overtakes the catch-up and lies beyond the gap.
+        // A flash alert overtakes the catch-up and is stored beyond the gap.
         world.publish(0, Class::Flash);
         let gap = world.run_until(10_000, |world| {
             let disk = world.nodes[1].disk.durable();
@@ -189,7 +188,7 @@ fn entries_beyond_gap_survive_restart() {
     }
 }
 
-/// Seeds that failed once.
+/// Seeds that failed in the past.
 const REGRESSION_SEEDS: &str = include_str!("../../seeds/chance.txt");
 
 #[test]
@@ -198,6 +197,7 @@ fn nodes_converge_after_random_faults() {
         REGRESSION_SEEDS.lines().filter(|line| !line.starts_with('#')).filter_map(|line| line.split(' ').next());
     let mut all: Vec<u64> = regressions.map(|seed| seed.parse().expect("each line starts with a seed")).collect();
     let wanted = seeds(1_000, 12);
+    // A single seed was selected with `VATRA_SIM_SEED`, so skip the regression seeds.
     if wanted.len() == 1 {
         all.clear();
     }
@@ -222,7 +222,8 @@ fn run_random_faults(seed: u64) {
     world.converge(30_000);
 }
 
-/// An entry that overtook its predecessor reached one node only; then the disk with the predecessor was put back.
+/// An entry overtakes its predecessors and reaches only one node. The only disk with the predecessors is then restored
+/// from a backup.
 #[test]
 fn entries_beyond_permanent_gap_reach_all_nodes() {
     for seed in seeds(260, 3) {
@@ -234,7 +235,7 @@ fn entries_beyond_permanent_gap_reach_all_nodes() {
         let old = world.nodes[0].disk.backup();
         world.start(0);
         world.run_for(3_000);
-        // Routine alerts fill a slow line, the flash overtakes it, and the node is gone.
+        // Routine alerts saturate a slow link, the flash alert overtakes them, and then the node crashes.
         world.isolate(&[2]);
         world.reshape(0, 1, Shape { rate: Some(2_000), ..Shape::NEAR });
         world.run_for(3_000);

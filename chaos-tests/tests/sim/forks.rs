@@ -1,5 +1,5 @@
-//! Simulated forks: stores that went back unseen, clones, owners that contradict themselves. Nothing acknowledged is
-//! lost, all nodes come to the same, and nobody is muted.
+//! Forks caused by undetectable rollbacks. No acknowledged write is lost, all nodes converge, and every node can keep
+//! writing.
 
 use chaos_tests::sim::disk::Keep;
 use chaos_tests::sim::{Setup, Topology, World, seeds};
@@ -14,8 +14,8 @@ fn publish(world: &mut World, node: usize, count: usize) {
     }
 }
 
-/// Node 0 writes what only node 2 gets, goes back to before that without a trace, and writes again after node 1, which
-/// does not know better, has confirmed it.
+/// Forks the log of node 0. It writes `branch` entries that only node 2 receives, and is then rolled back undetectably.
+/// Node 1, which missed those entries, confirms the old head, and node 0 writes `second` new entries.
 fn fork_of_node_0(seed: u64, branch: usize, second: usize) -> World {
     let mut world = World::new(Setup::new(seed, 3));
     world.run_for(2_000);
@@ -57,7 +57,7 @@ fn undetected_rollback_forks_log_without_loss() {
         world.publish(0, Class::Flash);
         world.converge(SETTLE_MS);
         assert_eq!(world.tally.rejection, 0, "seed {seed}: a write was rejected");
-        // After a restart everything is as it was.
+        // The state survives a restart of every node.
         for node in 0..3 {
             world.crash_randomly(node);
             world.start(node);
@@ -97,7 +97,7 @@ fn fork_proof_reaches_distant_and_late_nodes() {
         world.run_for(3_000);
         world.work_for(20, 40);
         world.converge(SETTLE_MS);
-        // Node 2 writes to its left what its right never sees, and the other way round.
+        // Node 2 sends one branch only to the nodes on its left, and the other only to those on its right.
         let image = world.nodes[2].disk.backup();
         world.cut(2, 3);
         world.run_for(4_000);

@@ -1,16 +1,16 @@
-//! Simulated members that hold a valid key and do as they like: honest nodes keep equal views, lose nothing of each
-//! other's, stay within their bounds and never panic.
+//! Byzantine members with a valid key. Honest nodes keep equal views, lose none of each other's entries, stay within
+//! their resource bounds and never panic.
 
 use chaos_tests::sim::hostile::Act;
 use chaos_tests::sim::{Setup, World, seeds};
 use vatra_model::Class;
 
-/// Nodes of these worlds; the last ones are hostile.
+/// Number of nodes. The last one is hostile.
 const NODES: usize = 5;
-/// An honest alert reaches every honest node within so many milliseconds, whatever the others do.
+/// Maximum time for an honest alert to reach every honest node under any attack, in milliseconds.
 const HONEST_MS_MAX: u64 = 3_000;
 
-/// A world in which one member acts, while the others work.
+/// Runs a workload while one member performs `acts`.
 fn world_under_attack(seed: u64, acts: &[Act]) -> World {
     let mut world = World::new(Setup::new(seed, NODES));
     world.run_for(1_000);
@@ -18,7 +18,7 @@ fn world_under_attack(seed: u64, acts: &[Act]) -> World {
     world.work_for(10, 50);
     world.make_hostile(NODES - 1, acts);
     world.work_for(15, 150);
-    // Somebody comes back and has to ask for what it missed, at first the hostile one only.
+    // A partitioned node returns and must catch up, at first from the hostile node only.
     world.isolate(&[0]);
     world.work_for(20, 200);
     world.heal(0, NODES - 1);

@@ -1,4 +1,4 @@
-//! The scenarios that come with the program: each passes, and says what must bite.
+//! The built-in scenario library. Every scenario passes and declares the faults that must take effect.
 
 use std::fs;
 use std::path::Path;
@@ -38,7 +38,7 @@ fn library_is_complete_and_scenarios_declare_required_faults() {
     }
 }
 
-/// The scenario of the library with its own seed; `make sim` runs more seeds of each.
+/// Runs a library scenario with its default seed and expects it to pass. `make sim` runs more seeds.
 fn passes(name: &str) {
     let loaded = library::load(name).unwrap_or_else(|error| panic!("{error}"));
     let seed = loaded.scenario.seed;

@@ -1,4 +1,4 @@
-//! The replica core in the simulator: meshes, faults, lies, and the checks that judge them.
+//! Simulator tests of the node core: topologies, faults, Byzantine members, and the invariant checkers themselves.
 
 mod catch_up;
 mod checks;

@@ -1,9 +1,9 @@
-//! Simulated meshes of every shape: whatever anybody does anywhere gets everywhere, once.
+//! Replication in every topology: each write reaches every node, about once.
 
 use chaos_tests::sim::{Setup, Shape, Topology, World, seeds};
 use vatra_model::Class;
 
-/// Time for all to hold the same once nothing more happens, in milliseconds.
+/// Maximum time to converge after the last write, in milliseconds.
 const SETTLE_MS: u64 = 5_000;
 
 #[test]
@@ -64,7 +64,7 @@ fn same_seed_produces_same_history() {
 
 #[test]
 fn clock_skew_does_not_affect_accepted_entries() {
-    // The same deeds at the same moments, with right clocks and with clocks that are wrong by up to a year.
+    // Run the same operations at the same virtual times, with correct clocks and with up to a year of skew.
     let run = |seed, skew_ms| {
         let mut world = World::new(Setup { skew_ms, ..Setup::new(seed, 3) });
         world.run_for(1_000);

@@ -1,5 +1,5 @@
-//! Simulated trouble of single nodes: frozen processes, bad disks, wrong clocks, copies; each must bite, and nothing
-//! acknowledged may be lost.
+//! Faults of single nodes and links: paused processes, bad disks, wrong clocks and partitions. Each fault must take
+//! effect, and no acknowledged write may be lost.
 
 use chaos_tests::sim::{Setup, Shape, World, seeds};
 use vatra_model::Class;
@@ -21,7 +21,7 @@ fn paused_process_resumes_and_converges() {
         assert!(!world.is_up(0, 1), "seed {seed}: the pause was not detected");
         world.resume(1);
         world.work_for(10, 30);
-        // A short freeze is not even noticed.
+        // A short pause is not detected at all.
         let connections = world.tally.connections;
         world.run_for(5_000);
         world.pause(2);
@@ -85,7 +85,7 @@ fn corrupt_rows_are_detected_and_refetched() {
         world.converge(SETTLE_MS);
         let entry_count = world.nodes[1].disk.durable().entries.len();
         world.flip_bits(1, 10);
-        // Whoever comes back meanwhile is not served from them.
+        // A node that catches up in the meantime must not be served the corrupt rows.
         world.wipe(2);
         world.start(2);
         world.run_for(6_000);
@@ -95,7 +95,7 @@ fn corrupt_rows_are_detected_and_refetched() {
         assert!(world.nodes[1].disk.durable().entries.len() >= entry_count, "seed {seed}: the rows were not repaired");
         let (detected, repaired) = (fault_count(&world, "flips_found"), fault_count(&world, "flips_mended"));
         assert_eq!((detected, repaired), (10, 10), "seed {seed}: {:?}", world.fault_counts());
-        // A start finds more, among them rows that it reads itself.
+        // A restart detects further corruption, including rows that the startup itself reads.
         world.flip_bits(1, entry_count / 2);
         world.crash_randomly(1);
         world.start(1);
@@ -152,7 +152,7 @@ fn bundles_deliver_entries_across_partition() {
             world.transfer_bundles(from, to);
             world.run_for(3_000);
         }
-        // Both halves hold everything though no line between them ever worked.
+        // Both halves store every entry, although no link between them ever worked.
         world.converge(SETTLE_MS);
         assert!((0..2).all(|a| (2..4).all(|b| !world.is_up(a, b))), "seed {seed}: a link crossed the cut");
     }
@@ -180,7 +180,7 @@ fn every_partition_shape_takes_effect_and_heals() {
             cut(&mut world);
             world.work_for(40, 200);
             world.run_for(6_000);
-            // All but full cuts leave a way round.
+            // Except for full partitions, every shape leaves an indirect path.
             if !matches!(name, "partition" | "deaf" | "mute") {
                 world.converge(SETTLE_MS);
             }

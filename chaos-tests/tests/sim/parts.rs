@@ -1,4 +1,5 @@
-//! Simulated large alerts: whatever is cut, crashed or taken back, alert and parts come to be one at every node.
+//! Large alerts that are split into parts. After partitions, crashes and revocations, every node assembles the same
+//! alert.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +10,7 @@ use vatra_model::{Class, RecordId, Seq};
 
 const SETTLE_MS: u64 = 20_000;
 
-/// The ids of the indicators that a node shows of an alert, and how many of its parts it lacks.
+/// Returns the IDs of the indicators of `alert` that are visible at `node`, and the number of its missing parts.
 fn visible_indicators(world: &World, node: usize, alert: RecordId) -> (BTreeSet<String>, usize) {
     let views = &world.nodes[node].oracle;
     let view = views.view(&alert).expect("the alert is visible");

@@ -1,12 +1,13 @@
-//! Simulated push: once to everybody, along the shortest path, in meshes of every size and shape; and what a
-//! broken edge of the tree costs.
+//! Push along the shortest-path broadcast tree: one copy per node in meshes of every size and topology, and the cost of
+//! a failed tree edge.
 
 use chaos_tests::sim::link_delays::LinkDelays;
 use chaos_tests::sim::{Setup, Shape, Topology, World, seeds};
 use vatra_model::{Class, LogId};
 use vatra_replica::Cost;
 
-/// Publishes at all nodes in turn while links are measured anew; gives the world and its links.
+/// Publishes at all nodes in rotation while round-trip times are remeasured. Returns the converged world and its link
+/// delays.
 fn busy_mesh(
     seed: u64,
     nodes: usize,
@@ -65,7 +66,7 @@ fn twelve_nodes_receive_one_copy_on_shortest_path() {
     assert_single_copy_on_shortest_path(12, 60, &TOPOLOGIES);
 }
 
-// The full meshes of these sizes take minutes without optimisation: the example mesh_scale measures them.
+// Full meshes of the following sizes take minutes in an unoptimised build. The `mesh_scale` example measures them.
 
 #[test]
 fn thirty_six_nodes_receive_one_copy_on_shortest_path() {
@@ -94,7 +95,8 @@ fn stores(world: &World, node: usize, log: LogId, seq: u64) -> bool {
     world.nodes[node].disk.durable().hash(log, seq).is_some()
 }
 
-/// The node that pushed to another what node 0 wrote, and how long that took.
+/// Infers the parent of `node` in the push tree of node 0, from the `arrivals` (node and latency in microseconds) of
+/// one entry.
 fn tree_parent(world: &World, arrivals: &[(usize, u64)], node: usize) -> usize {
     let arrived = |node: usize| arrivals.iter().find(|(reader, _)| *reader == node).map_or(0, |(_, us)| *us);
     let before = (0..world.nodes.len()).filter(|peer| *peer != node && world.is_linked(node, *peer));
@@ -123,7 +125,7 @@ fn failed_tree_edge_costs_one_timeout_and_loses_nothing() {
         publish(&mut world);
         world.run_for(3_000);
         let arrivals: Vec<(usize, u64)> = world.latencies.deliveries().iter().map(|(_, to, us)| (*to, *us)).collect();
-        // The farthest node loses the edge over which it gets what node 0 writes; nobody notices at first.
+        // Cut the edge over which the farthest node receives the entries of node 0. The cut is not detected at first.
         let (victim, _) = *arrivals.iter().max_by_key(|(_, us)| *us).expect("the entry was delivered");
         let parent = tree_parent(&world, &arrivals, victim);
         world.cut(parent, victim);
@@ -133,7 +135,8 @@ fn failed_tree_edge_costs_one_timeout_and_loses_nothing() {
             let elapsed_ms = world.run_until(5_000, |world| stores(world, victim, log, seq));
             let elapsed_ms =
                 elapsed_ms.unwrap_or_else(|| panic!("seed {seed}: entry {round} never reached node {victim}"));
-            // Collected, told, waited for, asked, answered; then the map has changed and it comes by push.
+            // The bound covers batching, the announcement, the wait for a push, the request and the response. Once the
+            // topology map is updated, entries arrive by push again.
             let wait = 250 + 150 + 2 * rtt_ms + 3 * rtt_ms / 2 + 100;
             assert!(
                 elapsed_ms <= wait,

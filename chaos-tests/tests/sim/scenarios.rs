@@ -1,4 +1,4 @@
-//! Scenario files through the real command line: exit codes tell what happened, runs repeat.
+//! End-to-end tests of `vatra-chaos sim` with scenario files: exit codes, reports and reproducibility.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -8,7 +8,7 @@ use chaos_tests::scenario::format::Scenario;
 use chaos_tests::scenario::library::LIBRARY;
 use serde_json::Value;
 
-/// Three members; one is cut off, another dies.
+/// A scenario with three members, of which one is partitioned and another is killed.
 const SMALL: &str = r#"
 schema = 1
 name = "small"
@@ -56,7 +56,7 @@ fn stderr(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
-/// A file with the small scenario and something added to it.
+/// Writes the [`SMALL`] scenario followed by `more` to a file, and returns its path.
 fn file(dir: &Path, name: &str, more: &str) -> PathBuf {
     let path = dir.join(name);
     fs::write(&path, format!("{SMALL}{more}")).expect("the file is writable");
@@ -94,15 +94,15 @@ fn exit_codes_reflect_verdict() {
     let void = file(dir.path(), "void.toml", "[must_bite]\nkills = \">= 100\"\n");
     let nothing = sim(&["run", text(&void)]);
     assert_eq!(nothing.status.code(), Some(3), "{}", stdout(&nothing));
-    assert!(stdout(&nothing).contains("kills 1, wanted >= 100"), "{}", stdout(&nothing));
+    assert!(stdout(&nothing).contains("kills 1, expected >= 100"), "{}", stdout(&nothing));
 
     for (more, expected) in [
-        ("[must_bite]\nkils = \">= 1\"\n", "must_bite.kils: \"kils\" is no counter; did you mean \"kills\"?"),
+        ("[must_bite]\nkils = \">= 1\"\n", "must_bite.kils: unknown counter \"kils\"; did you mean \"kills\"?"),
         (
             "[[step]]\nat = \"1s\"\ndo = \"cpu\"\nnode = \"ee\"\nshare = \"5%\"\n",
-            "step[4]: backend sim cannot do this: the verb \"cpu\"",
+            "step[4]: the sim backend does not support the verb \"cpu\"",
         ),
-        ("[[step]]\nat = \"1s\"\ndo = \"webhook\"\nnode = \"ee\"\nmode = \"dead\"\n", "backends that can: netns"),
+        ("[[step]]\nat = \"1s\"\ndo = \"webhook\"\nnode = \"ee\"\nmode = \"dead\"\n", "supported backends: netns"),
         ("[workload2]\nx = 1\n", "workload2: unknown field `workload2`, expected one of `schema`, "),
     ] {
         let bad = file(dir.path(), "bad.toml", more);
@@ -130,10 +130,10 @@ fn unlisted_backend_rejects_scenario() {
     fs::write(&path, SMALL.replace("seed = 7", "backends = [\"netns\"]")).expect("the file is writable");
     let rejected = sim(&["run", text(&path)]);
     assert_eq!(rejected.status.code(), Some(4));
-    assert!(stderr(&rejected).contains("does not name \"sim\""), "{}", stderr(&rejected));
+    assert!(stderr(&rejected).contains("does not include \"sim\""), "{}", stderr(&rejected));
 }
 
-/// The lines of JSON of a command.
+/// Parses the output of a command as JSON lines.
 fn lines(output: &Output) -> Vec<Value> {
     stdout(output).lines().map(|line| serde_json::from_str(line).expect("the line is valid JSON")).collect()
 }
@@ -165,7 +165,7 @@ fn randomly_generated_scenarios_replay() {
     assert_eq!(generated.status.code(), Some(0), "{}{}", stdout(&generated), stderr(&generated));
     let replayed = sim(&["replay", "1", "--json"]);
     assert_eq!(lines(&replayed)[0]["history_hash"], lines(&generated)[1]["history_hash"]);
-    // What a seed draws is a file that runs the same.
+    // The scenario that a seed generates can be saved as a file that produces the same history.
     let dir = dir();
     let path = dir.path().join("drawn.toml");
     fs::write(&path, stdout(&sim(&["replay", "1", "--print"]))).expect("the file is writable");
@@ -198,7 +198,7 @@ fn last_full_member_cannot_leave() {
 fn conditional_step_waits_for_fork_proof() {
     let dir = dir();
     let path = dir.path().join("forked.toml");
-    // Nobody owes anything to who is revoked.
+    // Remove the convergence check, because a revoked node is not required to converge.
     let small = SMALL.replace("do = \"check\"\nwithin = \"1s\"", "do = \"heal\"");
     let forked = small.replace("\"lt\"]", "\"lt\", \"pl\"]\nbyzantine = [\"pl\"]");
     let steps = "[[step]]\nat = \"1s\"\ndo = \"byz\"\nnode = \"pl\"\nact = \"equivocate\"\n\n\
@@ -216,13 +216,13 @@ fn settle_timeout_has_millisecond_precision() {
     fs::write(&path, SMALL.replace("settle = \"5s\"", "settle = \"1ms\"")).expect("the file is writable");
     let run = sim(&["run", text(&path)]);
     assert_eq!(run.status.code(), Some(2), "{}", stdout(&run));
-    assert!(stdout(&run).contains("do not agree after 1ms"), "{}", stdout(&run));
+    assert!(stdout(&run).contains("did not converge within 1ms"), "{}", stdout(&run));
 }
 
 #[test]
 fn report_replays_and_shrinks_to_minimal_failure() {
     let dir = dir();
-    // Fails with the one kill, whatever else happens.
+    // The single kill makes this fail, regardless of the other steps.
     let failing = file(dir.path(), "failing.toml", "[expect.metric]\nkills = \"== 0\"\n");
     let report = dir.path().join("report.json");
     let failed = sim(&["run", text(&failing), "--seed", "9", "--report", text(&report)]);
@@ -256,24 +256,24 @@ fn diff_finds_divergence_and_why_traces_entries() {
     assert_eq!(sim(&["run", text(&good), "--history", text(&history)]).status.code(), Some(0));
     let same = sim(&["diff", text(&history), &format!("{}@7", text(&good))]);
     assert_eq!(same.status.code(), Some(0), "{}", stdout(&same));
-    assert!(stdout(&same).starts_with("the same: "), "{}", stdout(&same));
+    assert!(stdout(&same).starts_with("identical: "), "{}", stdout(&same));
     let other = sim(&["diff", "7", "8", "--scenario", text(&good)]);
     assert_eq!(other.status.code(), Some(1));
-    assert!(stdout(&other).contains("then they part") && stdout(&other).contains("\nB   "), "{}", stdout(&other));
+    assert!(stdout(&other).contains("runs diverge") && stdout(&other).contains("\nB   "), "{}", stdout(&other));
 
-    // The first entry that became durable anywhere, by the beginning of its hash.
+    // Trace the first entry that became durable anywhere, by a prefix of its hash.
     let events = fs::read_to_string(&history).expect("the history is readable");
     let durable = events.lines().find_map(|line| line.split(" durable ").nth(1)).expect("an entry was written");
     let why = sim(&["why", durable, "--run", text(&good)]);
     assert_eq!(why.status.code(), Some(0), "{}", stderr(&why));
     let paths = stdout(&why);
     assert!(
-        paths.contains("written here")
+        paths.contains("written locally")
             && paths.contains("by ee at") | paths.contains("by lv at") | paths.contains("by lt at"),
         "{paths}"
     );
     assert_eq!(paths.matches("durable at").count(), 3, "{paths}");
-    // The place of the first line, as evidence shows it, and its whole log.
+    // Trace the same entry as `log/seq`, the form used in violation reports, and then its whole log.
     let entry_ref = paths
         .lines()
         .next()
@@ -284,11 +284,11 @@ fn diff_finds_divergence_and_why_traces_entries() {
         assert_eq!(stdout(&sim(&["why", same, "--run", text(&good)])), paths, "{same}");
     }
     let whole = stdout(&sim(&["why", log, "--run", text(&good)]));
-    assert!(whole.contains(&paths) && whole.contains("entries more"), "{whole}");
+    assert!(whole.contains(&paths) && whole.contains("more entries"), "{whole}");
     let apart = "[[step]]\nat = \"4s\"\ndo = \"check\"\nwithin = \"100ms\"\n";
     let failing = file(dir.path(), "apart.toml", apart);
     let failed = stdout(&sim(&["run", text(&failing)])).split_whitespace().collect::<Vec<_>>().join(" ");
-    let evidence = failed.split(" has no ").nth(1).and_then(|rest| rest.split(' ').next());
+    let evidence = failed.split(" is missing ").nth(1).and_then(|rest| rest.split(' ').next());
     let evidence = evidence.filter(|entry_ref| entry_ref.contains('/')).unwrap_or_else(|| panic!("{failed}"));
     assert_eq!(sim(&["why", evidence, "--run", text(&failing)]).status.code(), Some(0), "{evidence}");
     assert_eq!(sim(&["why", "ffffffffffffffffffff", "--run", text(&good)]).status.code(), Some(4));
@@ -312,7 +312,7 @@ fn closed_pipe_ends_command_quietly() {
         &["diff", "7", "8", "--scenario", &good],
         &["why", "0", "--run", &good],
     ] {
-        // The reading end is closed before anything is printed.
+        // Close the read end before the command prints anything.
         let (reader, writer) = std::io::pipe().expect("a pipe can be created");
         drop(reader);
         let mut command = Command::new(env!("CARGO_BIN_EXE_vatra-chaos"));
@@ -320,7 +320,7 @@ fn closed_pipe_ends_command_quietly() {
         assert_eq!(output.status.code(), Some(141), "{arguments:?}: {}", stderr(&output));
         assert!(!stderr(&output).contains("panicked") && !stderr(&output).contains("error"), "{}", stderr(&output));
     }
-    // Nobody hears the summary.
+    // A closed standard error loses only the summary, and does not change the exit code.
     let (reader, writer) = std::io::pipe().expect("a pipe can be created");
     drop(reader);
     let mut command = Command::new(env!("CARGO_BIN_EXE_vatra-chaos"));
@@ -339,13 +339,13 @@ fn report_includes_traffic_amplification() {
     assert!(report.contains("R4   pass") && report.contains("  healthy      1."), "{report}");
     assert!(stdout(&sim(&["explain", "R4"])).contains("copies and bytes"), "{report}");
 
-    // What hostile members send counts for nothing.
+    // R4 is not checked if any member is hostile.
     let path = dir.path().join("hostile.toml");
     let hostile = SMALL.replace("\"lt\"]", "\"lt\", \"pl\"]\nbyzantine = [\"pl\"]");
     fs::write(&path, hostile).expect("the file is writable");
     let run = &lines(&sim(&["run", text(&path), "--json"]))[0];
     assert_eq!(run["invariants"]["R4"], "not tested", "{run}");
-    assert_eq!(run["untested"]["R4"], "a member was hostile", "{run}");
+    assert_eq!(run["untested"]["R4"], "a member was Byzantine", "{run}");
 }
 
 #[test]
@@ -362,17 +362,17 @@ fn list_and_explain_cover_all_names() {
             assert!(stdout(&explained).len() > word.len() + 10, "{word}");
         }
     }
-    let unsupported =
-        "verbs that the simulator refuses: cpu, memory, fds, truncate, subscriber, webhook, replace_root, upgrade\n";
+    let unsupported = "verbs that the simulator does not support: \
+        cpu, memory, fds, truncate, subscriber, webhook, replace_root, upgrade\n";
     assert!(words.contains(unsupported), "{words}");
     for (verb, expected) in [
-        ("cpu", "refuses it: it has no processes. Backends that can: netns.\n"),
-        ("disk", "refuses fault = \"flip\": "),
-        ("import", "refuses damage = \"flipped\": its bundles are no files."),
+        ("cpu", "does not support this verb: simulated nodes are not processes. Supported backends: netns.\n"),
+        ("disk", "does not support fault = \"flip\": "),
+        ("import", "does not support damage = \"flipped\": simulated bundles are not files."),
     ] {
         let explained = stdout(&sim(&["explain", verb]));
         assert!(explained.contains(expected), "{explained}");
     }
-    assert!(!stdout(&sim(&["explain", "kill"])).contains("refuses"));
+    assert!(!stdout(&sim(&["explain", "kill"])).contains("does not support"));
     assert!(stdout(&sim(&["explain", "cable-cut"])).contains("partition groups=[[ee, lv], [*]] for 40s"));
 }

@@ -1,4 +1,4 @@
-//! Sealed records under faults, in every order of arrival, and beside a member that cheats.
+//! Sealed records under faults, in every arrival order, and with a Byzantine member.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -38,7 +38,7 @@ fn audience(world: &World, nodes: &[usize]) -> Audience {
         .expect("the audience is not empty")
 }
 
-/// An alert of the first of these nodes for all of them.
+/// Builds an alert that the first of `nodes` addresses to all of them.
 fn create(world: &World, nodes: &[usize], number: u64) -> Create {
     let draft = AlertDraft::new(
         AlertKind::Threat,
@@ -86,7 +86,7 @@ fn restart_with(world: &mut World, node: usize, keys: Vec<[u8; 32]>) {
     world.start(node);
 }
 
-/// Gives a node an entry as a file would.
+/// Delivers an entry to a node out of band, as a bundle import would.
 fn import_entry(world: &mut World, node: usize, log: LogDescriptor, entry: Arc<CheckedEntry>) {
     let logs = vec![core(world, node).replica().trust().check_log(log).expect("the log belongs to a member")];
     world.ledger.entry((entry.header().log, entry.header().seq.0)).or_default().insert(entry.hash());
@@ -227,7 +227,7 @@ fn both_branches_of_forked_sealed_log_are_decrypted() {
     assert_eq!((sealed_records(&world, 1).len(), sealed_records(&world, 1)), (2, sealed_records(&world, 0)));
 }
 
-/// A log that the first of these nodes writes by hand.
+/// Crafts a sealed log whose origin is the first of `nodes` and whose audience is all of them.
 fn forged_log(world: &World, nodes: &[usize], number: u64) -> (SealedLog, LogDescriptor) {
     let certificate = &world.nodes[nodes[0]].site.certificate;
     let (key, incarnation) = (LogKey::derive(&[9; 32], number), Incarnation(number));

@@ -1,4 +1,4 @@
-//! Simulated catch-up over the thinnest links, before liars, and of urgent entries past a backlog on every hop.
+//! Catch-up over low-bandwidth links and with a lying peer, and urgent entries that overtake a backlog on every hop.
 
 use chaos_tests::sim::rng;
 use chaos_tests::sim::{Setup, Shape, Topology, World, seeds};
@@ -6,11 +6,11 @@ use vatra_model::wire::{Hello, Message, PROTOCOL_VERSION};
 use vatra_model::{Class, LogId, MonoMs};
 use vatra_replica::{Cost, Input};
 
-/// 64 kbit/s and 1.2 s there and back, one packet in a hundred lost.
+/// A link with 64 kbit/s, a 1.2 s round trip and 1% packet loss.
 const LOW_BANDWIDTH: Shape =
     Shape { delay_us: 600_000, jitter_us: 20_000, loss_permille: 10, rate: Some(8_000), ..Shape::NEAR };
 
-/// A backlog of so many entries at node 0 that node 1 lacks.
+/// Creates a partitioned world in which node 1 is missing `entries` entries of node 0.
 fn backlog(seed: u64, entries: u64, shape: Shape, cost: Cost) -> World {
     let mut world = World::new(Setup { views: false, cost, shape, ..Setup::new(seed, 2) });
     world.run_for(5_000);
@@ -51,7 +51,7 @@ fn flash_overtakes_hundred_megabytes_on_every_hop() {
         world.cut(1, 2);
         world.run_for(4_000);
         for number in 0..1_600_u64 {
-            // Bytes that do not compress.
+            // Use incompressible bytes.
             let change: Vec<u8> =
                 (0..2_000_u64).flat_map(|part| rng::derive_bytes(seed ^ (number << 20) ^ part, "bulk")).collect();
             let publication =
@@ -84,7 +84,7 @@ fn stores(world: &World, node: usize, log: LogId, seq: u64) -> bool {
     world.nodes[node].disk.durable().hash(log, seq).is_some()
 }
 
-/// The hello of a node that no longer runs, as a liar with its key would say it.
+/// Forges the hello of a stopped node, as an attacker with its key would send it.
 fn forged_hello(world: &World, node: usize) -> Message {
     let site = &world.nodes[node].site;
     Message::Hello(Hello {
@@ -114,7 +114,7 @@ fn lying_unresponsive_peer_cannot_block_catch_up() {
             world.publish(1, Class::Priority);
             world.run_for(5);
         }
-        // The liar is linked first and claims to hold all of it, and much that nobody wrote.
+        // The liar connects first and claims to have every entry, plus many that do not exist.
         let liar = world.nodes[3].key();
         let hello = Box::new(forged_hello(&world, 3));
         world.feed(2, Input::LinkUp { peer: liar, cost: Cost::Lan });

@@ -1,4 +1,5 @@
-//! Simulated trust: charters spread, strangers are refused, bad manners cost nothing but themselves.
+//! Trust: charters propagate, revocations take effect, foreign nodes are rejected, and protocol violations are
+//! harmless.
 
 use std::collections::BTreeSet;
 
@@ -30,7 +31,7 @@ fn newer_charter_propagates_and_survives_restart() {
         world.start(3);
         assert_eq!(epoch_of(&world, 3), 2, "seed {seed}: the charter was not durable");
 
-        // One that was away hears of it when it comes back.
+        // A partitioned node receives the charter when it reconnects.
         world.isolate(&[3]);
         world.run_for(4_000);
         world.federation.next_epoch(|epoch| epoch.members[1].name = "Renamed again".into());
@@ -91,8 +92,8 @@ fn revoked_node_is_disconnected_and_keeps_earlier_entries() {
     }
 }
 
-/// T15: three nodes get a revocation, an entry before the end and one after it in every order, each in an order of its
-/// own, by hand; then they meet. The federation revokes the key, or its member alone.
+/// T15: three isolated nodes receive a revocation, the last valid entry and a later entry, in every combination of
+/// orders, and then connect. The key is revoked either by the federation or by its own member.
 #[test]
 fn revocation_converges_in_every_arrival_order() {
     let orders = [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]];
@@ -154,7 +155,7 @@ fn revocation_converges_in_every_arrival_order() {
 #[test]
 fn new_member_entries_are_accepted_in_any_arrival_order() {
     for seed in seeds(420, 4) {
-        // Nodes 0..3 start under a charter that does not name the last member; node 3 is that member's.
+        // Nodes 0 to 2 start with a charter that does not list the last member, which runs node 3.
         let full = Federation::new("simulated", seed, 4);
         let mut federation = Federation::with_founders("simulated", seed, 4, 3);
         let mut sites: Vec<Site> = federation.sites().to_vec();
@@ -325,7 +326,7 @@ fn duplicated_and_reordered_entries_converge() {
         fresh.run_for(2_000);
         fresh.isolate(&[1]);
         fresh.run_for(4_000);
-        // The entries of the one world come to the other in any order, one by one, some of them twice.
+        // Deliver the entries of the first world to the second one by one, in random order and with duplicates.
         let mut entries: Vec<_> = world.nodes[0].disk.durable().entries.values().cloned().collect();
         entries.extend(entries.clone().into_iter().step_by(3));
         let mut rng = chaos_tests::sim::rng::SimRng::new(seed, "disorder");
@@ -347,7 +348,7 @@ fn duplicated_and_reordered_entries_converge() {
         }
         assert_eq!(fresh.nodes[1].disk.durable().frontier(), world.nodes[0].disk.durable().frontier(), "seed {seed}");
         assert_eq!(fresh.nodes[1].oracle.digest(), world.nodes[0].oracle.digest(), "seed {seed}");
-        // What came by file is passed on when there is a link again.
+        // Entries imported out of band are relayed once the link returns.
         fresh.heal_all();
         fresh.converge(SETTLE_MS);
         assert_eq!(fresh.nodes[0].disk.durable().frontier(), world.nodes[0].disk.durable().frontier(), "seed {seed}");

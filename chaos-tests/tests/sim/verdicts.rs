@@ -1,4 +1,5 @@
-//! What verdicts rest on: faults that really happened and that the steps made, and invariants that something tried.
+//! The evidence behind a verdict: only faults that the steps caused and that took effect are counted, and only
+//! exercised invariants count as tested.
 
 use chaos_tests::scenario::format::Scenario;
 use chaos_tests::scenario::format::mesh::Topology;
@@ -10,7 +11,7 @@ use chaos_tests::scenario::plan::Plan;
 use chaos_tests::scenario::verdict::{INVARIANTS, InvariantStatus, Outcome, Verdict};
 use chaos_tests::scenario::{report, simulated};
 
-/// Five members, of whom the harness breaks two in the phase after the steps.
+/// A scenario with five members, two of which the harness keeps faulty in the phase after the steps.
 const FIVE: &str = r#"
 schema = 1
 name = "five"
@@ -40,7 +41,7 @@ fn run(scenario: &Scenario) -> Outcome {
     simulated::run(scenario, scenario.seed).expect("the harness does not panic")
 }
 
-/// What was counted of what must bite.
+/// Runs the scenario with the extra steps in `more`, and returns the value of each of the fault `counters`.
 fn fault_counts(more: &str, counters: &[&str]) -> Vec<u64> {
     let wanted: String = counters.iter().map(|counter| format!("{counter} = \">= 0\"\n")).collect();
     let outcome = run(&scenario(&format!("{more}[must_bite]\n{wanted}")));
@@ -75,7 +76,7 @@ fn cable_cut_without_partition_is_void() {
 }
 
 #[test]
-fn import_counts_only_if_running_node_ingests_entries() {
+fn bundle_import_counter_increments_only_when_entries_are_ingested() {
     let counters = ["imports", "imports_again"];
     let isolate = step("1s", "do = \"isolate\"\nnode = \"c\"\nfor = \"14s\"");
     let pack = step("8s", "do = \"bundle\"\nnode = \"d\"");
@@ -134,7 +135,7 @@ fn hostile_member_counts_only_once_able_to_act() {
     let start = step("8s", "do = \"start\"\nnode = \"e\"");
     let late = fault_counts(&format!("{kill}{act}{start}"), &counters);
     assert!(late[0] == 1 && late[1] > 5, "the node attacks once it is started: {late:?}");
-    // A thief goes on, and nobody is linked with it any more.
+    // An attacker with a stolen key keeps running, but no node is connected to it any more.
     let early = step("4s", "do = \"byz\"\nnode = \"e\"\nact = \"write_on\"");
     let thief = format!("{early}{revoke}{}", act.replace("6s", "11s"));
     assert_eq!(fault_counts(&thief, &counters), [1, 0]);
@@ -153,7 +154,7 @@ fn unexercised_invariants_are_reported_as_not_tested() {
         outcome.untested
     };
     let quiet = untested("");
-    // Bounds and traffic of members that may be hostile are not looked at in any case.
+    // R2 and R4 are never checked if a member may be hostile.
     let never = ["L4", "O1", "R2", "R4", "S11", "S12", "S5", "S6", "S9"];
     assert_eq!(quiet.keys().map(String::as_str).collect::<Vec<_>>(), never);
     assert_eq!(quiet["S5"], "no log was forked");
@@ -173,10 +174,10 @@ fn unexercised_invariants_are_reported_as_not_tested() {
         assert!(tried.iter().all(|id| tried_now.contains(id)), "{steps}tried {tried_now:?}");
     }
     let revoked = untested(&step("6s", "do = \"revoke\"\nkey = \"e\""));
-    assert_eq!(revoked["S11"], "no node holds anything that a revoked key wrote after its end");
+    assert_eq!(revoked["S11"], "no node stored an entry that a key wrote after its revocation");
     let mut plain = scenario("");
     (plain.workload.updates, plain.workload.retracts) = (Share(0), Share(0));
-    assert_eq!(run(&plain).untested["S7"], "nobody edited anything");
+    assert_eq!(run(&plain).untested["S7"], "no record was edited");
     let mut alone = scenario("");
     alone.mesh.links = Some(Vec::new());
     assert_eq!(run(&alone).untested["L2"], "fewer than two linked nodes were healed");
@@ -201,7 +202,7 @@ fn random_fault_selection_leaves_connected_core() {
     scenario.mesh.topology = Topology::Line;
     scenario.mesh.byzantine = vec!["b".to_owned(), "d".to_owned()];
     scenario.mesh.nodes.push("f".to_owned());
-    // Only e and f are linked with each other without a hostile node between them.
+    // Only e and f are linked without a hostile node between them.
     for seed in 0..50 {
         let generated = Plan::new(&scenario, seed).fixed(&scenario, seed).to_string();
         Scenario::read("drawn", &generated).unwrap_or_else(|error| panic!("seed {seed}: {error}\n{generated}"));

@@ -1,4 +1,4 @@
-//! What serves both backends: `run`, `check` and `doctor`.
+//! The subcommands that support both backends: `run`, `check` and `doctor`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -19,70 +19,71 @@ use crate::scenario::netns::{self, Injector, history};
 use crate::scenario::verdict::{HARNESS_EXIT_CODE, Outcome, Verdict};
 use crate::scenario::{library, report, simulated};
 
-/// What a chaos tester does.
+/// Top-level scenario subcommands of `vatra-chaos`.
 #[derive(Debug, Subcommand)]
 pub enum ChaosCommand {
-    /// Run scenarios, simulated or on real processes.
+    /// Run scenarios in the simulator or on real processes.
     ///
-    /// Exit codes: 0 pass, 1 an invariant was broken (safety), 2 the mesh did not come together (liveness), 3 void: the faults did
-    /// not bite, 4 the harness failed or was interrupted.
+    /// Exit codes: 0 pass, 1 safety violation (an invariant failed), 2 liveness violation (the mesh did not converge),
+    /// 3 void (the faults did not take effect), 4 harness error or interruption.
     Run(RunArgs),
-    /// Judge the history of a run on real processes again.
+    /// Check the recorded history of a run on real processes.
     Check {
-        /// Its history.jsonl, or the folder of its report.
+        /// The run's history.jsonl, or its report directory.
         history: PathBuf,
-        /// How it is told.
+        /// Output options.
         #[command(flatten)]
         output: OutputArgs,
     },
-    /// Say which faults this user can inject on this machine, and what would give the others.
+    /// Show which faults can be injected on this host, and how to enable the others.
     Doctor {
-        /// Print one line of JSON for each kind.
+        /// Print one line of JSON per kind of fault.
         #[arg(long)]
         json: bool,
     },
-    /// List the scenarios that come with the program.
+    /// List the built-in scenarios.
     List(List),
-    /// Explain a scenario, a key, a verb, a hostile act, an invariant, a counter or a profile.
+    /// Describe a scenario, key, verb, Byzantine act, invariant, counter or link profile.
     Explain(Explain),
-    /// The second process of a run.
+    /// Run the inner process of a netns run (internal).
     #[command(hide = true)]
     Inside(netns::InnerArgs),
 }
 
-/// What is run, and how.
+/// Arguments of `vatra-chaos run`.
 #[derive(Debug, Args)]
 pub struct RunArgs {
-    /// Scenario files, or names from `list`.
+    /// Scenario files, or names of built-in scenarios (see `list`).
     #[arg(required = true, value_name = "FILE")]
     files: Vec<String>,
-    /// What runs them.
+    /// Backend that runs the scenarios.
     #[arg(long, value_enum, default_value_t)]
     backend: Backend,
-    /// Another seed than the file's.
+    /// Override the seed of the scenario.
     #[arg(long, value_name = "N")]
     seed: Option<u64>,
-    /// The binary of the version before, for upgrades. That of this version is beside this program, or named by VATRA_BIN.
+    /// Binary of the previous version, for upgrade scenarios. The current binary is taken from VATRA_BIN or from the
+    /// directory of this executable.
     #[arg(long, value_name = "BINARY")]
     previous: Option<PathBuf>,
-    /// Runs at the same time. Real nodes answer later when they share processors.
+    /// Number of parallel runs. Real nodes have higher latency when they share CPUs.
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=64))]
     jobs: u16,
-    /// Call what this backend or this machine cannot run "not tested", and go on.
+    /// Skip scenarios that this backend or host cannot run, and report them as "not tested".
     #[arg(long)]
     skip_unable: bool,
     #[command(flatten)]
     output: OutputArgs,
 }
 
-/// How a verdict is told.
+/// Options for reporting a verdict.
 #[derive(Debug, Args)]
 pub struct OutputArgs {
-    /// Write report.html, report.json and junit.xml here, and the history and logs of real nodes; of several files into a
-    /// folder each.
+    /// Write report.html, report.json, junit.xml and, for real nodes, the history and logs to this directory. With
+    /// several scenarios, each gets a subdirectory.
     #[arg(long, value_name = "DIR")]
     report: Option<PathBuf>,
-    /// Print the report as JSON, one line for each run.
+    /// Print the report as JSON, one line per run.
     #[arg(long)]
     json: bool,
 }
@@ -209,6 +210,7 @@ impl RunArgs {
             }
         };
         std::thread::scope(|scope| (0..self.jobs).for_each(|_| drop(scope.spawn(work))));
+        // A failed run is `None`, which orders before every verdict, so any harness error decides the exit code.
         let worst = lock(&verdicts).iter().copied().min().flatten().filter(|_| !interrupted.load(Ordering::Relaxed));
         Ok(worst.map_or(HARNESS_EXIT_CODE, Verdict::exit_code))
     }
@@ -217,7 +219,7 @@ impl RunArgs {
         let (scenario, is_one_of_many) = (request.scenario(), self.files.len() > 1);
         let name = request.file.as_ref().and_then(|file| Path::new(file).file_stem()).filter(|_| is_one_of_many);
         let dir = self.output.report.as_ref().map(|dir| dir.join(name.unwrap_or_default()));
-        // The verdict of an earlier run must not pass for that of one that breaks off.
+        // Delete earlier reports, so that they cannot be mistaken for the result of an aborted run.
         dir.iter().flat_map(|dir| REPORTS.map(|name| dir.join(name))).for_each(|file| drop(fs::remove_file(file)));
         let outcome = if self.backend == Backend::Sim {
             request.run()?

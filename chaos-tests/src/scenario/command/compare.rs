@@ -1,4 +1,4 @@
-//! Comparing and following: `diff` and `why`.
+//! The `diff` and `why` subcommands, which compare runs and trace entries.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -15,12 +15,12 @@ use crate::scenario::command::{Diff, Why, load, out};
 use crate::scenario::simulated::{self, Simulation};
 use crate::sim::event_log::EventLog;
 
-/// Events that are shown before the one in which runs part.
+/// Number of events shown before the first divergent event.
 const CONTEXT_EVENTS: usize = 5;
-/// Entries of which the ways are told.
+/// Maximum number of entries that `why` traces.
 const ENTRIES_SHOWN_MAX: usize = 20;
 
-/// Shows the first event in which two runs differ. Exit code 0 if they are the same, 1 if not.
+/// Prints the first event at which two runs differ. Returns exit code 0 if they are identical and 1 otherwise.
 pub(super) fn diff(args: &Diff) -> anyhow::Result<u8> {
     let a = events(&args.a, args.scenario.as_deref())?;
     let b = events(&args.b, args.scenario.as_deref())?;
@@ -40,7 +40,7 @@ pub(super) fn diff(args: &Diff) -> anyhow::Result<u8> {
     Ok(1)
 }
 
-/// An event with its time in seconds.
+/// Formats a history line with its time in seconds.
 fn format_event(line: &str) -> String {
     let mut words = line.splitn(3, ' ');
     let at = words.next().and_then(|word| word.parse::<u64>().ok()).unwrap_or(0);
@@ -48,7 +48,7 @@ fn format_event(line: &str) -> String {
     format!("{:12.6} s  node {node}  {event}", at as f64 / 1_000_000.0)
 }
 
-/// The events of a history file, or of a run that is made now.
+/// Returns the history of `source`, by reading it if it is a history file and otherwise by running it.
 fn events(source: &str, scenario: Option<&str>) -> anyhow::Result<String> {
     let path = Path::new(source);
     if path.is_file() && path.extension().is_none_or(|extension| extension != "json" && extension != "toml") {
@@ -68,7 +68,7 @@ fn events(source: &str, scenario: Option<&str>) -> anyhow::Result<String> {
     Ok(simulated::run_with_history(&request.scenario(), request.seed)?.1)
 }
 
-/// Tells how the entries of a record got where they are.
+/// Prints how each entry of a record reached each node.
 pub(super) fn why(args: &Why) -> anyhow::Result<u8> {
     let (request, _) = resolve_input(&args.run, args.seed)?;
     let (simulation, _) = simulated::run_recorded(&request.scenario(), request.seed)?;
@@ -88,14 +88,14 @@ pub(super) fn why(args: &Why) -> anyhow::Result<u8> {
     Ok(0)
 }
 
-/// What is asked for: everything that begins so, or one place of a log.
+/// A selection of entries, by ID prefix or by sequence number in a log.
 struct EntrySelector {
     prefix: String,
     seq: Option<u64>,
 }
 
 impl EntrySelector {
-    /// Reads what evidence shows: "LOG/NUMBER", or the beginning of a record's id, a hash or a log's id.
+    /// Parses the forms used in violation evidence: `LOG/NUMBER`, or a prefix of a record ID, entry hash or log ID.
     fn parse(text: &str) -> EntrySelector {
         let text = text.trim().to_lowercase();
         let position =
@@ -120,7 +120,7 @@ impl EntrySelector {
 
 type TracedEntries = BTreeMap<(u64, EntryHash), (std::sync::Arc<CheckedEntry>, Vec<String>)>;
 
-/// Entries on any disk that belong to what is wanted, in the order in which they were written.
+/// Returns the entries on any node's disk that match `selector`, in HLC order.
 fn entries(simulation: &Simulation, selector: &EntrySelector) -> TracedEntries {
     let mut found = TracedEntries::new();
     for node in &simulation.world.nodes {

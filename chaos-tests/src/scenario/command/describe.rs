@@ -1,4 +1,4 @@
-//! Words: `list` and `explain`.
+//! The `list` and `explain` subcommands.
 
 use serde_json::json;
 
@@ -7,7 +7,7 @@ use crate::scenario::explain;
 use crate::scenario::format::Scenario;
 use crate::scenario::library::{LIBRARY, load};
 
-/// Lists the scenarios that come with the program.
+/// Lists the built-in scenarios.
 pub(super) fn list(args: &List) -> anyhow::Result<u8> {
     for (name, text) in LIBRARY {
         let scenario = Scenario::read(name, text)?;
@@ -20,7 +20,7 @@ pub(super) fn list(args: &List) -> anyhow::Result<u8> {
     Ok(0)
 }
 
-/// Explains something.
+/// Describes a term or a scenario, or lists all terms.
 pub(super) fn explain(args: &Explain) -> anyhow::Result<u8> {
     let Some(word) = &args.word else {
         out::text(explain::terms())?;

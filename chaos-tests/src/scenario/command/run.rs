@@ -1,4 +1,4 @@
-//! One run: `run`, `replay`, `shrink`.
+//! The `run`, `replay` and `shrink` subcommands.
 
 use std::fs;
 use std::io::{self, IsTerminal, Write};
@@ -16,7 +16,7 @@ use crate::scenario::shrink::{self, Minimised};
 use crate::scenario::simulated;
 use crate::scenario::verdict::{Outcome, Verdict};
 
-/// Runs scenario files; the worst verdict counts.
+/// Runs scenario files and returns the exit code of the worst verdict.
 pub(super) fn run(args: &Run) -> anyhow::Result<u8> {
     anyhow::ensure!(
         args.files.len() == 1 || (args.report.is_none() && args.history.is_none()),
@@ -45,7 +45,7 @@ pub(super) fn run(args: &Run) -> anyhow::Result<u8> {
 }
 
 fn report_run(args: &Run, request: &RunRequest, outcome: &Outcome) -> anyhow::Result<()> {
-    // Written even if nobody reads what is printed.
+    // Write the report before printing, which fails if standard output is closed.
     if let Some(path) = &args.report {
         write_report(path, request, outcome)?;
     }
@@ -65,13 +65,13 @@ fn print_outcome(request: &RunRequest, outcome: &Outcome, json: bool, verbose: b
     }
 }
 
-/// Writes the report of a run for machines.
+/// Writes the JSON report of a run to `path`.
 pub(super) fn write_report(path: &Path, request: &RunRequest, outcome: &Outcome) -> anyhow::Result<()> {
     let report = report::json_report(outcome, &request.scenario().to_string());
     fs::write(path, format!("{report:#}\n")).with_context(|| format!("failed to write {}", path.display()))
 }
 
-/// What a report says of how to run it again.
+/// The fields of a JSON report that are needed to replay its run.
 #[derive(Deserialize)]
 pub(super) struct SavedReport {
     seed: u64,
@@ -88,7 +88,9 @@ impl SavedReport {
     }
 }
 
-/// What a word of the command line means: a seed that draws its scenario, a report, or a scenario file.
+/// Resolves a command-line argument that is a seed, a JSON report or a scenario.
+///
+/// For a report, also returns the history hash that a replay must reproduce.
 pub(super) fn resolve_input(input: &str, seed: Option<u64>) -> anyhow::Result<(RunRequest, Option<String>)> {
     if let Ok(seed) = input.parse() {
         return Ok((RunRequest::generated(seed), None));
@@ -97,7 +99,7 @@ pub(super) fn resolve_input(input: &str, seed: Option<u64>) -> anyhow::Result<(R
         let saved = SavedReport::read(input)?;
         let scenario = Scenario::read(input, &saved.scenario_toml)?;
         simulated::check(&scenario).map_err(|error| error.in_file(input, &saved.scenario_toml))?;
-        // A drawn scenario has no file: its text is in the report.
+        // A generated scenario has no file of its own, so the report stands in for it.
         let file = Some(saved.file.unwrap_or_else(|| input.to_owned()));
         return Ok((RunRequest { scenario: Some(scenario), file, seed: saved.seed }, Some(saved.history_hash)));
     }
@@ -106,7 +108,7 @@ pub(super) fn resolve_input(input: &str, seed: Option<u64>) -> anyhow::Result<(R
     Ok((RunRequest { scenario: Some(loaded.scenario), file: Some(loaded.name), seed }, None))
 }
 
-/// Runs something again, and says whether it went the same way.
+/// Reruns a seed or a report. Fails if the history differs from the one in the report.
 pub(super) fn replay(args: &Replay) -> anyhow::Result<u8> {
     let (request, hash) = resolve_input(&args.input, None)?;
     if args.print {
@@ -125,7 +127,7 @@ pub(super) fn replay(args: &Replay) -> anyhow::Result<u8> {
     Ok(outcome.verdict.exit_code())
 }
 
-/// Finds the smallest scenario that still fails, and prints it.
+/// Minimises a failing scenario and prints the result.
 pub(super) fn shrink(args: &Shrink) -> anyhow::Result<u8> {
     let (request, _) = resolve_input(&args.input, args.seed)?;
     let is_terminal = std::io::stderr().is_terminal();

@@ -1,4 +1,4 @@
-//! Many runs: `seeds` and `swarm`.
+//! The `seeds` and `swarm` subcommands, which run many seeds.
 
 use std::fs;
 use std::ops::Range;
@@ -14,14 +14,14 @@ use crate::scenario::command::{Seeds, Swarm, load, out};
 use crate::scenario::report;
 use crate::scenario::verdict::{Outcome, Verdict};
 
-/// Seeds of one command.
+/// Maximum number of seeds per command.
 const SEEDS_MAX: u64 = 10_000_000;
-/// Failures that are shown in full.
+/// Maximum number of failed or void runs that are printed in full.
 const SHOWN_MAX: u64 = 3;
-/// Drawn scenarios that are ordered at once.
+/// Number of random scenarios that `swarm` submits per batch.
 const CHUNK: u64 = 64;
 
-/// Reads `A..B`.
+/// Parses a seed range `A..B`.
 pub(super) fn parse_range(text: &str) -> Result<Range<u64>, String> {
     let expected = "expected A..B, such as 0..500, for the seeds from A (inclusive) to B (exclusive)";
     let (from, to) = text.split_once("..").ok_or(expected)?;
@@ -36,7 +36,7 @@ pub(super) fn parse_range(text: &str) -> Result<Range<u64>, String> {
     Ok(from..to)
 }
 
-/// What many runs come to.
+/// Progress display and totals of a series of runs.
 struct Progress<'r> {
     json: bool,
     report: Option<&'r Path>,
@@ -52,7 +52,7 @@ struct Progress<'r> {
 impl<'r> Progress<'r> {
     fn new(json: bool, report: Option<&'r Path>, count: Option<u64>) -> Progress<'r> {
         let bar = match count {
-            // Hidden where standard error is no terminal.
+            // The bar is hidden if standard error is not a terminal.
             Some(count) => ProgressBar::new(count),
             None => ProgressBar::new_spinner(),
         };
@@ -74,7 +74,7 @@ impl<'r> Progress<'r> {
         }
     }
 
-    /// Hears of one run.
+    /// Records and prints the outcome of one run.
     fn record(&mut self, request: &RunRequest, outcome: &Outcome) -> anyhow::Result<()> {
         self.worst = self.worst.min(outcome.verdict);
         self.simulated_s += outcome.simulated_s;
@@ -86,7 +86,7 @@ impl<'r> Progress<'r> {
             Verdict::Safety | Verdict::Liveness => self.failed += 1,
         }
         let fails = matches!(outcome.verdict, Verdict::Safety | Verdict::Liveness);
-        // Written even if nobody reads what is printed.
+        // Write the report before printing, which fails if standard output is closed.
         if let Some(path) = self.report.filter(|_| fails && is_first_failure) {
             write_report(path, request, outcome)?;
         }
@@ -126,7 +126,7 @@ impl<'r> Progress<'r> {
     }
 }
 
-/// Runs orders and tells of each; an error while telling ends them.
+/// Executes `requests` and records each outcome. Stops at the first error in reporting.
 fn run(requests: &[RunRequest], jobs: usize, progress: &mut Progress<'_>) -> anyhow::Result<()> {
     let mut result = Ok(());
     batch::run(requests, jobs, |request, outcome| {
@@ -152,7 +152,8 @@ pub(super) fn seeds(args: &Seeds) -> anyhow::Result<u8> {
     progress.finish()
 }
 
-/// Seeds and scenarios that failed once: `drawn.txt`, a seed and its story a line, and scenario files.
+/// Loads the regression cases in `dir`: the seeds in `drawn.txt` (one per line, followed by a note) and all scenario
+/// files.
 fn regressions(dir: &Path) -> anyhow::Result<Vec<RunRequest>> {
     let mut requests = Vec::new();
     let seeds_path = dir.join("drawn.txt");
@@ -181,7 +182,7 @@ fn regressions(dir: &Path) -> anyhow::Result<Vec<RunRequest>> {
     Ok(requests)
 }
 
-/// Runs drawn scenarios until time is up.
+/// Runs random scenarios until the time limit.
 pub(super) fn swarm(args: &Swarm) -> anyhow::Result<u8> {
     let from = args.from.unwrap_or_else(|| rand::random::<u64>() >> 24);
     out::note(format_args!("starting at seed {from}; pass `--from {from}` to repeat this run"));

@@ -1,4 +1,4 @@
-//! Comparisons: `<= 5s`, `>= 100`, `ee.fork_proofs >= 1`.
+//! Comparisons and conditions, such as `<= 5s`, `>= 100` and `ee.fork_proofs >= 1`.
 
 use std::fmt;
 use std::str::FromStr;
@@ -6,24 +6,24 @@ use std::str::FromStr;
 use crate::scenario::format::quantity::ParseError;
 use crate::scenario::format::selector::is_name;
 
-/// How to compare.
+/// A comparison operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Operator {
-    /// Not more.
+    /// Less than or equal (`<=`).
     AtMost,
-    /// Not less.
+    /// Greater than or equal (`>=`).
     AtLeast,
-    /// The same.
+    /// Equal (`==`).
     Equal,
-    /// Not the same.
+    /// Not equal (`!=`).
     Unequal,
-    /// Less.
+    /// Less than (`<`).
     Below,
-    /// More.
+    /// Greater than (`>`).
     Above,
 }
 
-/// Longer signs first.
+/// Operator symbols, longest first so that prefix matching finds `<=` before `<`.
 const OPERATORS: &[(&str, Operator)] = &[
     ("<=", Operator::AtMost),
     (">=", Operator::AtLeast),
@@ -33,17 +33,17 @@ const OPERATORS: &[(&str, Operator)] = &[
     (">", Operator::Above),
 ];
 
-/// A sign and what to compare with.
+/// A comparison operator and its right-hand operand.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Comparison<T> {
-    /// How.
+    /// The operator.
     pub operator: Operator,
-    /// With what.
+    /// The right-hand operand.
     pub value: T,
 }
 
 impl<T: PartialOrd> Comparison<T> {
-    /// Whether a value keeps to it.
+    /// Returns whether `value` satisfies the comparison.
     #[must_use]
     pub fn holds(&self, value: &T) -> bool {
         match self.operator {
@@ -83,14 +83,14 @@ impl<T: fmt::Display> fmt::Display for Comparison<T> {
     }
 }
 
-/// Something that a step waits for: a counter, of one node or of all together, reaches a number.
+/// The trigger of a step: a comparison on a counter of one node or of the whole mesh.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Condition {
-    /// The node; `None` = all together.
+    /// The node whose counter is read, or `None` for the total of the mesh.
     pub node: Option<String>,
-    /// The counter.
+    /// Name of the counter.
     pub counter: String,
-    /// What it must be.
+    /// The comparison that the counter must satisfy.
     pub comparison: Comparison<u64>,
 }
 
@@ -98,7 +98,7 @@ impl FromStr for Condition {
     type Err = ParseError;
 
     fn from_str(text: &str) -> Result<Condition, ParseError> {
-        // Without a sign the comparison says what is missing.
+        // If there is no operator, parsing the empty remainder produces the right error.
         let (name, rest) = text.split_at(text.find(['<', '>', '=', '!']).unwrap_or(text.len()));
         let name = name.trim();
         let (node, counter) = match name.split_once('.') {

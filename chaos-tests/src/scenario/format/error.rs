@@ -1,4 +1,4 @@
-//! What is wrong with a scenario file, and where; and reading its values so that this can be told.
+//! Errors in scenario files, and deserialisation that reports the line, the key and the expected value.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -9,16 +9,16 @@ use serde_path_to_error::{Path, Segment};
 use toml::Spanned;
 use toml::de::{DeTable, DeValue, ValueDeserializer};
 
-/// A scenario file that is not taken. Nothing ran; its author must act.
+/// An error in a scenario file. The scenario was not run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FileError {
     /// Name of the file.
     pub file: String,
-    /// Line, from 1; 0 as long as the text was not looked at.
+    /// Line number starting at 1, or 0 if it has not been determined.
     pub line: usize,
-    /// The key, with the tables around it; empty if no key is to blame.
+    /// Dotted path of the offending key; empty if the error does not concern a key.
     pub key: String,
-    /// What is wrong, and what may stand there.
+    /// Description of the problem and of the valid values.
     pub message: String,
 }
 
@@ -38,18 +38,18 @@ impl fmt::Display for FileError {
 }
 
 impl FileError {
-    /// What is wrong with a key, of a file that is not named yet.
+    /// Creates an error for `key`. Use [`FileError::in_file`] to add the file name and line.
     pub fn at(key: impl Into<String>, message: impl Into<String>) -> FileError {
         FileError { key: key.into(), message: message.into(), ..FileError::default() }
     }
 
-    /// A name that stands for nothing.
+    /// Creates an error for an unknown name, with the closest match and the list of valid names.
     pub fn unknown(key: impl Into<String>, found: &str, kind: &str, known: &[&str]) -> FileError {
         let nearest = did_you_mean(found, known.iter().copied());
         FileError::at(key, format!("unknown {kind} \"{found}\"{nearest}; valid values: {}", known.join(", ")))
     }
 
-    /// The same with the name of the file, and the line that the key has in its text.
+    /// Sets the file name and, if it is not yet known, the line of the key in `text`.
     #[must_use]
     pub fn in_file(self, file: &str, text: &str) -> FileError {
         let line = if self.line > 0 { self.line } else { line_of(text, &self.key) };
@@ -57,12 +57,12 @@ impl FileError {
     }
 }
 
-/// The line of a byte, from 1.
+/// Returns the line number, starting at 1, of the byte offset `at`.
 pub(super) fn line_at(text: &str, at: usize) -> usize {
     text.bytes().take(at).filter(|byte| *byte == b'\n').count() + 1
 }
 
-/// The line of a key such as `step[2].node`, or of the innermost table around it that is there.
+/// Returns the line of a key such as `step[2].node`, or of the innermost enclosing table if the key is absent.
 fn line_of(text: &str, key: &str) -> usize {
     let Ok(root) = DeTable::parse(text) else { return 1 };
     let (mut table, mut rest, mut offset) = (root.get_ref(), key, 0);
@@ -84,7 +84,7 @@ fn line_of(text: &str, key: &str) -> usize {
     line_at(text, offset)
 }
 
-/// Reads a table; `at` is the key that it stands at. What is wrong names the key, what was found and what is expected.
+/// Deserialises the table at key path `at`. Errors name the key, the value found and the value expected.
 pub(super) fn read<T: DeserializeOwned>(at: &str, value: Spanned<DeValue<'_>>) -> Result<T, FileError> {
     let whole = value.clone();
     serde_path_to_error::deserialize(ValueDeserializer::from(value)).map_err(|error| {
@@ -100,7 +100,7 @@ pub(super) fn read<T: DeserializeOwned>(at: &str, value: Spanned<DeValue<'_>>) -
 
 const MISSING: &str = "missing key";
 
-/// What serde says, with a word that may be meant, and with what is expected.
+/// Extends a serde error message with a spelling suggestion or with the expected form of the value.
 fn extend_message(message: &str, expected: impl FnOnce() -> Option<String>) -> String {
     if message.starts_with("unknown ") {
         let mut words = message.split('`').skip(1).step_by(2);
@@ -113,7 +113,7 @@ fn extend_message(message: &str, expected: impl FnOnce() -> Option<String>) -> S
     }
 }
 
-/// The keys of a table whose type depends on one of them: what is not taken is not known.
+/// Reader for a table whose valid keys depend on the value of one key. Keys that are never taken are unknown.
 pub(super) struct Keys<'t> {
     pub(super) at: &'t str,
     table: DeTable<'t>,
@@ -121,7 +121,7 @@ pub(super) struct Keys<'t> {
 }
 
 impl<'t> Keys<'t> {
-    /// The keys of a table; `at` is the key that it stands at.
+    /// Creates a reader for the table `value` at key path `at`.
     pub(super) fn of(at: &'t str, value: Spanned<DeValue<'t>>) -> Result<Keys<'t>, FileError> {
         match value.into_inner() {
             DeValue::Table(table) => Ok(Keys { at, table, known: Vec::new() }),
@@ -129,7 +129,7 @@ impl<'t> Keys<'t> {
         }
     }
 
-    /// The value of a key; without it, an option is none.
+    /// Removes and deserialises the value of `key`. An absent key is an error unless `T` is an `Option`.
     pub(super) fn take<T: DeserializeOwned>(&mut self, key: &'static str) -> Result<T, FileError> {
         self.known.push(key);
         match self.table.remove(key) {
@@ -143,7 +143,7 @@ impl<'t> Keys<'t> {
         }
     }
 
-    /// A key must be there and is not; one that is not known may be meant for it.
+    /// Creates the error for a missing key, and points out a remaining key that may be a misspelling of it.
     pub(super) fn missing(&self, key: &str, expected: &str) -> FileError {
         let typo = self.table.keys().find(|other| nearest(other.get_ref(), [key]).is_some());
         let typo = typo.map(|typo| format!("; is \"{typo}\" a misspelling of it?")).unwrap_or_default();
@@ -151,19 +151,19 @@ impl<'t> Keys<'t> {
         FileError::at(key.trim_start_matches('.'), format!("{MISSING}, expected {expected}{typo}"))
     }
 
-    /// All keys that are left, as a table of their own.
+    /// Removes all remaining keys and deserialises them as one table.
     pub(super) fn take_rest<T: DeserializeOwned>(&mut self) -> Result<T, FileError> {
         read(self.at, Spanned::new(0..0, DeValue::Table(std::mem::take(&mut self.table))))
     }
 
-    /// Whether all keys were taken.
+    /// Returns an error if any key has not been taken.
     pub(super) fn finish(self) -> Result<(), FileError> {
         let Some(unknown_key) = self.table.keys().next() else { return Ok(()) };
         Err(FileError::unknown(format!("{}.{unknown_key}", self.at), unknown_key.get_ref(), "step key", &self.known))
     }
 }
 
-/// What a value of a type looks like, in words: what a text is told that none of them is.
+/// Describes the valid values of `T`, by deserialising an invalid string and extracting the expectation from the error.
 pub(super) fn expected<T: DeserializeOwned>() -> String {
     let error = T::deserialize(ValueDeserializer::from(Spanned::new(0..0, INVALID_VALUE))).err();
     error.and_then(|error| after_expected(error.message())).unwrap_or_default()
@@ -193,7 +193,7 @@ fn expected_at<T: DeserializeOwned>(mut value: Spanned<DeValue<'_>>, path: &[Seg
     after_expected(error.inner().message()).filter(|_| is_there)
 }
 
-/// What of a path stands in the file: values with their places are read as tables of their own.
+/// Returns the segments of `path` that appear in the file, omitting the internal keys that `Spanned` adds.
 fn keys(path: &Path) -> Vec<Segment> {
     let is_key = |segment: &&Segment| match segment {
         Segment::Map { key } => !key.starts_with("$__"),
@@ -216,13 +216,13 @@ fn did_you_mean<'w>(word: &str, known: impl IntoIterator<Item = &'w str>) -> Str
     nearest(word, known).map(|nearest| format!("; did you mean \"{nearest}\"?")).unwrap_or_default()
 }
 
-/// The word that is most like another, if any is like it at all.
+/// Returns the entry of `known` with the smallest edit distance to `word`, if it is close enough to be a typo.
 fn nearest<'w>(word: &str, known: impl IntoIterator<Item = &'w str>) -> Option<&'w str> {
     let (steps, best) = known.into_iter().map(|other| (distance(word, other), other)).min()?;
     (steps <= 2.max(word.chars().count() / 3)).then_some(best)
 }
 
-/// Letters to add, drop or replace to get from one word to another.
+/// Returns the Levenshtein distance between two strings.
 fn distance(a: &str, b: &str) -> usize {
     let b: Vec<char> = b.chars().collect();
     let mut row: Vec<usize> = (0..=b.len()).collect();

@@ -1,4 +1,4 @@
-//! What a link is like: the keys of `[link.*]` and of the step `set`.
+//! Network conditions of a link: the keys of `[link.*]` tables and of the `set` step.
 
 use std::fmt;
 use std::str::FromStr;
@@ -7,45 +7,45 @@ use serde::{Deserialize, Serialize};
 
 use crate::scenario::format::quantity::{BitRate, Bytes, ParseError, Share, Span};
 
-/// What is said of a link; what is not said stays as it was.
+/// A partial set of network conditions. A field that is `None` keeps its previous value.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, expecting = "a table such as { delay = \"18ms\" }")]
 pub struct LineChange {
-    /// A kind of link; the other keys stand over it.
+    /// Preset conditions, which the other fields override.
     #[serde(skip_serializing)]
     pub profile: Option<Profile>,
-    /// One way.
+    /// One-way delay.
     pub delay: Option<Span>,
-    /// Added to it by chance, up to this.
+    /// Maximum random addition to the delay.
     pub jitter: Option<Span>,
-    /// Packets that are lost.
+    /// Probability that a packet is lost.
     pub loss: Option<Share>,
-    /// Packets after which a burst of losses begins.
+    /// Probability per packet that a loss burst starts.
     pub burst: Option<Share>,
-    /// Packets in a burst after which it ends.
+    /// Probability per packet that a loss burst ends.
     pub burst_end: Option<Share>,
-    /// Frames that come twice.
+    /// Probability that a frame is duplicated.
     pub duplicate: Option<Share>,
-    /// Frames that are overtaken.
+    /// Probability that a frame is reordered.
     pub reorder: Option<Share>,
-    /// Packets that are damaged.
+    /// Probability that a packet is corrupted.
     pub corrupt: Option<Share>,
-    /// How fast it is.
+    /// Bandwidth.
     pub rate: Option<Rate>,
-    /// Bytes that wait at its beginning before more is dropped.
+    /// Size of the send queue. Packets are dropped when it is full.
     pub queue: Option<Bytes>,
-    /// The largest packet.
+    /// Maximum packet size.
     pub mtu: Option<Bytes>,
-    /// What sending over it costs.
+    /// Cost class of the link.
     pub cost: Option<LineCost>,
 }
 
-/// How fast a link is.
+/// The bandwidth of a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rate {
-    /// As fast as whatever carries it.
+    /// No limit beyond that of the underlying transport.
     Unlimited,
-    /// So many bits a second.
+    /// A limit in bits per second.
     Limited(BitRate),
 }
 
@@ -66,19 +66,19 @@ impl fmt::Display for Rate {
     }
 }
 
-/// What sending over a link costs.
+/// The cost class of a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum LineCost {
-    /// Nothing.
+    /// A local network, where traffic is free.
     Lan,
-    /// Little.
+    /// A wide-area network, where traffic is cheap.
     Wan,
-    /// Much: every byte counts.
+    /// A metered link, where every byte counts.
     Metered,
 }
 
-/// A kind of link.
+/// A preset of network conditions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 #[expect(missing_docs, reason = "`about` describes each variant")]
@@ -92,11 +92,11 @@ pub enum Profile {
 }
 
 impl Profile {
-    /// All kinds.
+    /// All profiles.
     pub const ALL: [Profile; 6] =
         [Profile::Local, Profile::Near, Profile::Far, Profile::Satellite, Profile::Narrow, Profile::Rough];
 
-    /// Its name and what it is, in words.
+    /// Returns the name and the description of the profile.
     #[must_use]
     pub fn about(self) -> (&'static str, &'static str) {
         match self {
@@ -109,7 +109,7 @@ impl Profile {
         }
     }
 
-    /// What such a link is like.
+    /// Returns the network conditions of the profile.
     #[must_use]
     pub fn line(self) -> LineChange {
         let (delay_us, jitter_us, loss_ppm, bits, cost) = match self {
@@ -133,18 +133,18 @@ impl Profile {
 }
 
 impl LineChange {
-    /// Packets that a line loses in a burst.
+    /// Probability of packet loss during a burst.
     pub const BURST_LOSS: Share = Share(600_000);
-    /// Packets after which a burst ends, unless `burst_end` says otherwise.
+    /// Default probability per packet that a burst ends.
     pub const BURST_END: Share = Share(200_000);
 
-    /// This with what its profile says, which is then no longer needed.
+    /// Fills unset fields from the profile and clears `profile`.
     #[must_use]
     pub fn resolved(self) -> LineChange {
         self.over(self.profile.map(Profile::line).unwrap_or_default())
     }
 
-    /// This, where it says something, else the other.
+    /// Overlays `self` on `other`: fields that are unset in `self` are taken from `other`.
     #[must_use]
     pub fn over(self, other: LineChange) -> LineChange {
         LineChange {
@@ -164,7 +164,7 @@ impl LineChange {
         }
     }
 
-    /// The key of a value that makes no sense, and why.
+    /// Returns the first key with an invalid value, and the error message.
     pub(super) fn invalid_key(&self) -> Option<(&'static str, &'static str)> {
         let is_below = |size: Option<u64>, least: u64| size.is_some_and(|size| size < least);
         let bits = self.rate.and_then(|rate| if let Rate::Limited(rate) = rate { Some(rate.0) } else { None });

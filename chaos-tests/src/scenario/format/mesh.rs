@@ -1,4 +1,4 @@
-//! Who takes part in a scenario, and what they do all day.
+//! The `[mesh]` and `[workload]` tables of a scenario.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -14,28 +14,28 @@ use crate::scenario::format::selector::Links;
 use crate::scenario::format::text::Count;
 use crate::sim::rng::SimRng;
 
-/// Nodes of a scenario, observers included.
+/// Maximum number of nodes in a scenario, including observers.
 pub const NODES_MAX: usize = 64;
 
-/// Who takes part.
+/// The nodes of a scenario and their links.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, expecting = "a table [mesh] with at least \"nodes\"")]
 pub struct Mesh {
-    /// Members, one node each, in order; a file may say how many: n1, n2, ...
+    /// Members with one node each, in order. A count in the file expands to the names `n1`, `n2` and so on.
     #[serde(deserialize_with = "names_or_count")]
     pub nodes: Vec<String>,
-    /// Members that only read.
+    /// Members that only read and relay.
     #[serde(default)]
     pub observers: Vec<String>,
-    /// Of the nodes, those that may turn hostile.
+    /// Nodes that may behave maliciously.
     #[serde(default)]
     pub byzantine: Vec<String>,
-    /// Who is linked with whom.
+    /// Link topology.
     #[serde(default)]
     pub topology: Topology,
-    /// The pairs that are linked, if no topology says it.
+    /// Explicit list of linked pairs, as an alternative to `topology`.
     pub links: Option<Vec<Links>>,
-    /// Nodes that run another version than the present one.
+    /// Initial software version of the nodes that do not start with the current one.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub version: BTreeMap<String, Version>,
 }
@@ -64,62 +64,62 @@ fn names_or_count<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Stri
     deserializer.deserialize_any(NamesOrCount)
 }
 
-/// A version of the software.
+/// A version of the node software.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Version {
-    /// The one that this was built from.
+    /// The version built from this source tree.
     Current,
-    /// The one before.
+    /// The previous version.
     Previous,
 }
 
-/// Who is linked with whom.
+/// The link topology of a mesh.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Topology {
-    /// Everybody with everybody.
+    /// Every node links to every other node.
     #[default]
     Full,
-    /// Each with the next.
+    /// Each node links to the next node.
     Line,
-    /// A line whose ends meet.
+    /// A line whose ends are also linked.
     Ring,
-    /// Everybody with the first.
+    /// Every node links to the first node.
     Star,
 }
 
-/// What people do.
+/// The client load of a scenario.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, expecting = "a table [workload]")]
 pub struct Workload {
-    /// New alerts, in the whole mesh.
+    /// Write rate of the whole mesh.
     pub alerts: Pace,
-    /// Of what is written, edits of alerts.
+    /// Fraction of writes that edit an existing alert.
     pub updates: Share,
-    /// Of what is written, cancellations.
+    /// Fraction of writes that cancel an alert.
     pub retracts: Share,
-    /// Of what is written, for some only.
+    /// Fraction of new alerts that are sealed.
     pub sealed: Share,
-    /// Bytes of an alert's text.
+    /// Size distribution of the alert text.
     pub size: SizeDistribution,
-    /// Subscribers of streams.
+    /// Number of stream subscribers.
     pub subscribers: Count<0, 64>,
-    /// Polls of TAXII, in the whole mesh.
+    /// TAXII polling rate of the whole mesh.
     pub readers: Pace,
-    /// What real people did, beside all this.
+    /// Recorded trace to replay in addition to the other load.
     pub trace: Option<Trace>,
 }
 
-/// A record of when alerts were issued, updated and answered.
+/// Replay settings for a trace of the times at which real alerts were issued, updated and responded to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, expecting = "a table such as { file = \"cnw\", speed = 1000 }")]
 pub struct Trace {
-    /// Its file, or `cnw` for the one that comes with the program.
+    /// Path of the trace file, or `cnw` for the built-in trace.
     pub file: String,
-    /// How many times as fast it is replayed.
+    /// Speed-up factor of the replay.
     pub speed: Count<1, 1_000_000_000>,
-    /// Longer pauses are shortened to this.
+    /// Maximum pause between events. Longer pauses are shortened.
     pub pause_max: Option<Span>,
 }
 
@@ -138,21 +138,21 @@ impl Default for Workload {
     }
 }
 
-/// How sizes are spread.
+/// A distribution of sizes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SizeDistribution {
-    /// Any as often as any other.
+    /// Uniform distribution over the range.
     Uniform(Between<Bytes>),
-    /// Small ones often, large ones seldom.
+    /// Zipf-like distribution: small sizes are frequent and large sizes are rare.
     Zipf(Between<Bytes>),
 }
 
 impl SizeDistribution {
-    /// One size.
+    /// Samples a size in bytes.
     pub fn sample(self, rng: &mut SimRng) -> usize {
         let (SizeDistribution::Uniform(range) | SizeDistribution::Zipf(range)) = self;
         let mut high = if matches!(self, SizeDistribution::Zipf(_)) { range.low.0.max(64) } else { range.high.0 };
-        // Each doubling of the size is half as likely.
+        // Each doubling of the upper bound has probability one half.
         while high < range.high.0 && rng.permille(500) {
             high = high.saturating_mul(2);
         }

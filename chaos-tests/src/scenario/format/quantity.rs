@@ -1,15 +1,15 @@
-//! Numbers with units as scenario files write them: each reads exactly what it prints.
+//! Quantities with units, as written in scenario files. Formatting and parsing round-trip exactly.
 
 use std::fmt;
 use std::str::FromStr;
 
-/// Why a text stands for nothing, in words.
+/// An error from parsing a value in a scenario file.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct ParseError(String);
 
 impl ParseError {
-    /// For this reason.
+    /// Creates an error with the given message.
     pub(super) fn new(message: impl Into<String>) -> ParseError {
         ParseError(message.into())
     }
@@ -17,7 +17,7 @@ impl ParseError {
 
 type Units = &'static [(&'static str, u64)];
 
-/// The factor of a unit by name.
+/// Returns the multiplier of the named unit.
 fn factor(unit: &str, units: Units) -> Result<u64, ParseError> {
     units.iter().find(|(name, _)| *name == unit).map(|(_, factor)| *factor).ok_or_else(|| {
         let known = units.iter().map(|(name, _)| *name).collect::<Vec<_>>().join(", ");
@@ -27,7 +27,8 @@ fn factor(unit: &str, units: Units) -> Result<u64, ParseError> {
     })
 }
 
-/// Splits a decimal number from what follows it: digits without the point, and how many stood behind it.
+/// Parses a leading decimal number. Returns its digits as an integer, the number of fractional digits, and the
+/// remaining text.
 fn number(text: &str) -> Result<(u128, u32, &str), ParseError> {
     const DIGITS_MAX: usize = 18;
     let end = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
@@ -43,7 +44,7 @@ fn number(text: &str) -> Result<(u128, u32, &str), ParseError> {
     Ok((value, u32::try_from(part.len()).unwrap_or(u32::MAX), rest))
 }
 
-/// Reads a sum of numbers with units, such as `1m30s`.
+/// Parses a sum of numbers with units, such as `1m30s`, into a count of the smallest unit that is at most `max`.
 fn sum(text: &str, units: Units, finest: &'static str, max: u64) -> Result<u64, ParseError> {
     let mut rest = text.trim();
     let mut total: u128 = 0;
@@ -71,7 +72,7 @@ fn sum(text: &str, units: Units, finest: &'static str, max: u64) -> Result<u64, 
     }
 }
 
-/// Prints with the largest unit that loses nothing; units stand from small to large.
+/// Formats `value` in the largest unit that divides it exactly. `units` must be sorted in ascending order.
 fn print(value: u64, units: Units) -> String {
     let fits = |(_, factor): &&(&str, u64)| value.is_multiple_of(*factor);
     let (name, factor) = units.iter().rev().find(fits).copied().unwrap_or(units[0]);
@@ -85,7 +86,7 @@ macro_rules! quantity {
         pub struct $name(pub u64);
 
         impl $name {
-            /// The largest value.
+            /// The maximum value.
             pub const MAX: $name = $name($max);
         }
 
@@ -108,12 +109,12 @@ macro_rules! quantity {
     };
 }
 
-/// Microseconds in each unit of time.
+/// Units of time and their lengths in microseconds.
 const TIMES: Units =
     &[("us", 1), ("ms", 1_000), ("s", 1_000_000), ("m", 60_000_000), ("h", 3_600_000_000), ("d", 86_400_000_000)];
 
 quantity!(
-    /// A length of time in microseconds.
+    /// A duration in microseconds.
     Span,
     TIMES,
     "a microsecond",
@@ -122,7 +123,7 @@ quantity!(
 );
 
 quantity!(
-    /// Bits in a second.
+    /// A rate in bits per second.
     BitRate,
     &[("bit", 1), ("kbit", 1_000), ("mbit", 1_000_000), ("gbit", 1_000_000_000)],
     "one bit per second",
@@ -131,7 +132,7 @@ quantity!(
 );
 
 quantity!(
-    /// Bytes.
+    /// A size in bytes.
     Bytes,
     &[("B", 1), ("kB", 1_000), ("KiB", 1_024), ("MB", 1_000_000), ("MiB", 1_048_576), ("GiB", 1_073_741_824)],
     "a byte",
@@ -140,7 +141,7 @@ quantity!(
 );
 
 quantity!(
-    /// A share of a whole, in millionths.
+    /// A fraction in parts per million.
     Share,
     &[("ppm", 1), ("%", 10_000)],
     "a millionth",
@@ -149,13 +150,13 @@ quantity!(
 );
 
 impl Span {
-    /// Whole milliseconds, rounded up.
+    /// Returns the duration in milliseconds, rounded up.
     #[must_use]
     pub fn ms(self) -> u64 {
         self.0.div_ceil(1_000)
     }
 
-    /// Seconds.
+    /// Returns the duration in seconds.
     #[must_use]
     pub fn seconds(self) -> f64 {
         self.0 as f64 / 1_000_000.0
@@ -163,14 +164,14 @@ impl Span {
 }
 
 impl Share {
-    /// In thousandths, rounded up so that a small share never becomes none.
+    /// Returns the fraction in thousandths, rounded up so that a non-zero fraction stays non-zero.
     #[must_use]
     pub fn permille(self) -> u32 {
         u32::try_from(self.0.div_ceil(1_000)).unwrap_or(1_000)
     }
 }
 
-/// A time that a clock is off by, forwards or backwards, in microseconds.
+/// A signed clock offset in microseconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Offset(pub i64);
 
@@ -183,7 +184,7 @@ impl FromStr for Offset {
             Some(rest) => (-1, rest),
             None => (1, text.strip_prefix('+').unwrap_or(text)),
         };
-        // Sixty years reach back before 1970 from any run.
+        // Sixty years is enough to move any run's clock to before 1970.
         const MAX_US: u64 = 60 * 366 * 86_400_000_000;
         let value = sum(rest, TIMES, "a microsecond", MAX_US)?;
         Ok(Offset(sign * i64::try_from(value).unwrap_or(i64::MAX)))
@@ -198,23 +199,23 @@ impl fmt::Display for Offset {
     }
 }
 
-/// How often something happens: so many times in a second, a minute or an hour.
+/// A frequency, in events per second, minute or hour.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Pace {
-    /// How many times.
+    /// Number of events per period.
     pub count: u32,
-    /// In this time, in microseconds.
+    /// Length of the period in microseconds.
     pub per_us: u64,
 }
 
-/// Times that a pace counts by.
+/// Periods that a frequency can be expressed in.
 const PACES: Units = &[("s", 1_000_000), ("m", 60_000_000), ("h", 3_600_000_000)];
 
 impl Pace {
-    /// Never.
+    /// A frequency of zero.
     pub const NEVER: Pace = Pace { count: 0, per_us: 1_000_000 };
 
-    /// The time from one to the next; `None` if it never happens.
+    /// Returns the interval between events, or `None` if the frequency is zero.
     #[must_use]
     pub fn interval(self) -> Option<Span> {
         (self.count > 0).then(|| Span((self.per_us / u64::from(self.count)).max(1)))
@@ -260,17 +261,17 @@ impl fmt::Display for Pace {
     }
 }
 
-/// From one value to another, both included; a single value is both.
+/// An inclusive range. A single value denotes a range with equal bounds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Between<T> {
-    /// The smallest.
+    /// Lower bound.
     pub low: T,
-    /// The largest.
+    /// Upper bound.
     pub high: T,
 }
 
 impl<T: Copy> Between<T> {
-    /// Exactly this.
+    /// Creates a range that contains only `value`.
     #[must_use]
     pub fn just(value: T) -> Between<T> {
         Between { low: value, high: value }

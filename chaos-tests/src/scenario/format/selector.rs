@@ -1,35 +1,35 @@
-//! Which nodes and which links a step is about: by name, by description or by chance.
+//! Selectors for the nodes and links that a step affects: by name, by pattern or at random.
 
 use std::fmt;
 use std::str::FromStr;
 
 use crate::scenario::format::quantity::ParseError;
 
-/// Which nodes.
+/// A selection of nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Nodes {
-    /// These.
+    /// The named nodes.
     Named(Vec<String>),
-    /// All of them; among groups, all that no other group names.
+    /// All nodes. In a list of groups, all nodes that no other group names.
     All,
-    /// All but these.
+    /// All nodes except the named ones.
     AllBut(Vec<String>),
-    /// So many, by chance.
+    /// The given number of random nodes.
     Random(u32),
-    /// Fewer than half, by chance.
+    /// A random set of fewer than half of the nodes.
     Minority,
-    /// The one that leads, in a backend that has one.
+    /// The leader, on a backend that has one.
     Leader,
 }
 
 impl Nodes {
-    /// One that is named.
+    /// Selects the single node `name`.
     #[must_use]
     pub fn one(name: &str) -> Nodes {
         Nodes::Named(vec![name.to_owned()])
     }
 
-    /// The names in it.
+    /// Returns the node names that appear in the selector.
     #[must_use]
     pub fn names(&self) -> &[String] {
         match self {
@@ -38,7 +38,7 @@ impl Nodes {
         }
     }
 
-    /// What a list of choices means.
+    /// Combines a list of selectors into one. A list with several items may contain only names.
     pub(super) fn from_list(items: Vec<Nodes>) -> Result<Nodes, ParseError> {
         if let [one] = items.as_slice() {
             return Ok(one.clone());
@@ -53,7 +53,7 @@ impl Nodes {
     }
 }
 
-/// Whether a text can name a node.
+/// Returns whether `text` is a valid node name.
 #[must_use]
 pub fn is_name(text: &str) -> bool {
     const BYTES_MAX: usize = 16;
@@ -116,11 +116,11 @@ impl fmt::Display for Nodes {
     }
 }
 
-/// Groups of nodes, each a list in a file.
+/// Groups of nodes, written as a list of lists.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Groups(pub Vec<Nodes>);
 
-/// A word of the author's, to tell one thing from others like it.
+/// A user-chosen name that distinguishes several bundles, snapshots or backups.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Label(pub String);
 
@@ -143,25 +143,25 @@ impl fmt::Display for Label {
     }
 }
 
-/// One end of a choice of links; `None` = any node.
+/// One end of a link selector; `None` matches any node.
 pub type End = Option<String>;
 
-/// Which links, and in which direction.
+/// A selection of links and their directions.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Links {
-    /// All of them, both ways, as far as no other rule of the file says anything.
+    /// All links in both directions, with lower precedence than any other rule.
     Default,
-    /// All of them, both ways.
+    /// All links in both directions.
     All,
-    /// One of them by chance, both ways.
+    /// One random link in both directions.
     Random,
-    /// Those that match.
+    /// The links whose ends match.
     Matching {
-        /// The end that sends.
+        /// The sending end.
         from: End,
-        /// The end that receives.
+        /// The receiving end.
         to: End,
-        /// The other way as well.
+        /// Whether the reverse direction also matches.
         both: bool,
     },
 }
@@ -206,7 +206,7 @@ impl fmt::Display for Links {
 }
 
 impl Links {
-    /// Whether frames from one node to another go over a link that is meant; `Random` means none.
+    /// Returns whether the direction from `sender` to `receiver` is selected. An unresolved `Random` matches nothing.
     #[must_use]
     pub fn matches(&self, sender: &str, receiver: &str) -> bool {
         let is = |end: &End, name: &str| end.as_deref().is_none_or(|end| end == name);
@@ -219,7 +219,7 @@ impl Links {
         }
     }
 
-    /// The two nodes between which it is, if it is one link.
+    /// Returns the two ends if the selector names exactly one bidirectional link.
     #[must_use]
     pub fn pair(&self) -> Option<(String, String)> {
         match self {
@@ -228,7 +228,7 @@ impl Links {
         }
     }
 
-    /// Names of the nodes that it names.
+    /// Returns the node names that appear in the selector.
     pub fn names(&self) -> impl Iterator<Item = &String> {
         let ends = match self {
             Links::Matching { from, to, .. } => [from.as_ref(), to.as_ref()],

@@ -1,4 +1,4 @@
-//! One `[[step]]`: when it happens, and what.
+//! The `[[step]]` tables of a scenario: a schedule and an action.
 
 use std::fmt;
 
@@ -12,36 +12,36 @@ use crate::scenario::format::quantity::{Between, Span};
 use crate::scenario::format::selector::Nodes;
 use crate::scenario::format::verbs::{Action, DiskFault, Lasting, Open};
 
-/// One step.
+/// A scheduled fault or action.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Step {
-    /// When it happens.
+    /// Schedule of the step.
     pub when: When,
-    /// How long it lasts, if it ends by itself.
+    /// Time after which the step is undone (the `for` key), if any.
     pub duration: Option<Between<Span>>,
-    /// What happens.
+    /// The verb and its arguments.
     pub action: Action,
 }
 
-/// When a step happens.
+/// The schedule of a step.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum When {
-    /// Once.
+    /// Once, at a time sampled from the range.
     At(Between<Span>),
-    /// Again and again.
+    /// Repeatedly.
     Every {
-        /// From here.
+        /// Time of the first occurrence.
         from: Span,
-        /// Until here.
+        /// Latest time of the last occurrence.
         to: Span,
-        /// Time from one to the next, drawn each time.
+        /// Interval between occurrences, sampled each time.
         every: Between<Span>,
     },
-    /// Once, as soon as something is so.
+    /// Once, as soon as the condition holds.
     Once(Condition),
 }
 
-/// As a file says it, without the line `[[step]]`. What a step draws depends on this text.
+/// Formats the step as TOML, without the `[[step]]` header. This text seeds the step's random choices.
 impl fmt::Display for Step {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.when {
@@ -59,7 +59,7 @@ impl fmt::Display for Step {
 }
 
 impl Step {
-    /// Reads a table; `at` names it.
+    /// Reads and validates the step table at key path `at`.
     pub(super) fn read(at: &str, step: Spanned<DeValue<'_>>) -> Result<Step, FileError> {
         let mut keys = Keys::of(at, step)?;
         let when = When::read(&mut keys)?;
@@ -67,7 +67,7 @@ impl Step {
         let verb: Option<String> = keys.take("do")?;
         let verb = verb.ok_or_else(|| keys.missing("do", "a verb such as \"partition\" or \"kill\""))?;
         let action = match verb.as_str() {
-            // The keys of lines stand in the step itself.
+            // The link settings are keys of the step itself, not a nested table.
             "set" => {
                 let link = keys.take("link")?;
                 Action::Set { link, line: keys.take_rest::<LineChange>()?.resolved() }
@@ -82,7 +82,7 @@ impl Step {
         }
     }
 
-    /// The key that makes no sense beside the others, and why; the key is empty if it is the whole step.
+    /// Returns the first invalid key and the error message. The key is empty if the error concerns the whole step.
     fn invalid_key(&self) -> Option<(&'static str, String)> {
         let row = self.action.row();
         match (row.lasting, self.duration) {
@@ -172,14 +172,14 @@ impl fmt::Display for Action {
 }
 
 impl Action {
-    /// On one line, for a log.
+    /// Formats the action on one line, for logs.
     #[must_use]
     pub fn brief(&self) -> String {
         let text = self.to_string().replace('"', "").replace(" = ", "=");
         text.trim_start_matches("do=").lines().collect::<Vec<_>>().join(" ")
     }
 
-    /// The nodes that it is about, if it names or describes any.
+    /// Returns the node selector of the action, if it has one.
     #[must_use]
     pub fn nodes(&self) -> Option<Nodes> {
         self.clone()
@@ -188,14 +188,14 @@ impl Action {
             .find_map(|open| if let Open::Nodes(nodes) = open { Some(nodes.clone()) } else { None })
     }
 
-    /// When nodes that it takes down start again, once that is drawn.
+    /// Returns the `restart_after` argument, if it is present and has been resolved to a single value.
     #[must_use]
     pub fn restart_after(&self) -> Option<Span> {
         let (_, after) = self.values().into_iter().find(|(key, _)| *key == "restart_after")?;
         after.as_str()?.parse().ok()
     }
 
-    /// Names of nodes in it.
+    /// Returns all node names that appear in the arguments.
     pub(super) fn names(&self) -> Vec<String> {
         let names = |open: Open<'_>| match open {
             Open::Nodes(nodes) => nodes.names().to_vec(),

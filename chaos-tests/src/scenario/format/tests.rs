@@ -1,4 +1,4 @@
-//! What files say, what is wrong with them, and that a printed scenario reads as itself.
+//! Tests of scenario parsing, error messages and round trips.
 
 use std::str::FromStr;
 
@@ -24,7 +24,7 @@ fn read(text: &str) -> Scenario {
     Scenario::read("x.toml", text).unwrap_or_else(|error| panic!("{error}"))
 }
 
-/// What is wrong with the small scenario and something added to it.
+/// Returns the error for the `SMALL` scenario with `more` appended.
 fn error(more: &str) -> String {
     Scenario::read("x.toml", &format!("{SMALL}{more}")).expect_err("the scenario is invalid").to_string()
 }
@@ -97,7 +97,7 @@ fn full_example_parses_and_round_trips() {
     assert_eq!(scenario.backends, [Backend::Sim, Backend::Netns, Backend::Compose]);
     assert_eq!(scenario.node_names().last(), Some("nato"));
     assert_eq!(scenario.mesh.version["lt"], Version::Previous);
-    // The default stands first, whatever the file's order is, and a key stands over its profile.
+    // The default rule comes first regardless of file order, and an explicit key overrides the profile.
     assert_eq!(scenario.links[0].0, Links::Default);
     assert_eq!(scenario.links[1].1.rate, Some(line::Rate::Limited(BitRate(64_000))));
     assert_eq!(scenario.links[1].1.delay, Some(Span(300_000)));
@@ -316,18 +316,18 @@ fn node_count_expands_to_names_and_valid_cores_are_accepted() {
     assert_eq!(scenario.core.keep_broken, None);
     let all = read(&format!("{SMALL}[core]\nkeep_broken = []"));
     assert_eq!(all.core.keep_broken, Some(Nodes::Named(Vec::new())));
-    // Two linked nodes are a core.
+    // Two linked nodes are enough for a core.
     read(&format!("{SMALL}[core]\nkeep_broken = \"ee\""));
     read(&format!("{SMALL}[core]\nkeep_broken = \"random\""));
     read(&format!("{SMALL}observers = [\"nato\"]\nbyzantine = [\"ee\"]\n[core]\nkeep_broken = \"lv\""));
-    // One that has no core in any case is not this key's fault.
+    // `keep_broken` is accepted if the mesh would have no core anyway.
     read(&SMALL.replace("[\"ee\", \"lv\", \"lt\"]", "1\n[core]\nkeep_broken = \"n1\""));
 }
 
 #[test]
 fn every_verb_round_trips() {
     for row in ROWS {
-        // What reads a file or a copy needs a step that writes it.
+        // Verbs that read a bundle, snapshot or backup require a step that creates it.
         let writers = ["bundle", "snapshot_disk", "backup"]
             .map(|verb| format!("[[step]]\nat = \"1s\"\ndo = \"{verb}\"\nname = \"a-1\"\nnode = \"ee\"\n"))
             .concat();

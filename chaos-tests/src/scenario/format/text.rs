@@ -1,4 +1,4 @@
-//! How values stand in files: as texts that are parsed and displayed, as numbers within bounds, as tables in order.
+//! Serde support for scenario values: strings parsed with `FromStr`, bounded integers and ordered tables.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Display};
@@ -17,7 +17,7 @@ use crate::scenario::format::quantity::{Between, Bytes, Offset, Pace, Share, Spa
 use crate::scenario::format::selector::{Groups, Label, Links, Nodes};
 use crate::sim::hostile::Act;
 
-/// Reads a text; who wrote something else is told what such a text looks like.
+/// Visitor that parses a string with `FromStr`. The first field describes the expected form in errors.
 struct Text<T>(&'static str, PhantomData<T>);
 
 impl<T: FromStr<Err: Display>> Visitor<'_> for Text<T> {
@@ -130,7 +130,7 @@ impl Serialize for Groups {
     }
 }
 
-/// The simulator has the list of what hostile members do.
+/// Parses the name of a Byzantine act. The simulator defines the list of acts.
 impl<'de> Deserialize<'de> for Act {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Act, D::Error> {
         let name = String::deserialize(deserializer)?;
@@ -147,7 +147,7 @@ impl Serialize for Act {
     }
 }
 
-/// A whole number within bounds.
+/// An integer within inclusive bounds, which are checked on deserialisation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Count<const LEAST: u64, const MOST: u64>(pub u64);
 
@@ -173,7 +173,7 @@ impl<const LEAST: u64, const MOST: u64> Visitor<'_> for Count<LEAST, MOST> {
     }
 }
 
-/// A table of the author's own keys, in the order of the file.
+/// Serde adapter for a table with user-defined keys that preserves their order in the file.
 pub(super) mod in_order {
     use super::*;
 

@@ -1,4 +1,4 @@
-//! Whether the parts of a scenario fit each other.
+//! Validation of constraints that span several parts of a scenario.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +13,8 @@ use crate::scenario::plan::links_of;
 use crate::scenario::trace;
 
 impl Scenario {
-    /// Whether its parts fit each other: names that exist, steps within the run.
+    /// Checks that the scenario is consistent, for example that all named nodes exist and that steps start within the
+    /// run.
     pub(crate) fn validate(&self) -> Result<(), FileError> {
         self.validate_node_names()?;
         if let Some((_, key, message)) = self.rules().into_iter().find(|(is_broken, _, _)| *is_broken) {
@@ -54,7 +55,8 @@ impl Scenario {
         Ok(())
     }
 
-    /// Rules, each with whether it is broken, the key that breaks it, and what it says.
+    /// Evaluates the simple rules. Each result has whether the rule is violated, the offending key and the error
+    /// message.
     fn rules(&self) -> [(bool, &'static str, String); 13] {
         let (mesh, work) = (&self.mesh, &self.workload);
         let count = mesh.nodes.len() + mesh.observers.len();
@@ -124,7 +126,7 @@ impl Scenario {
         }
     }
 
-    /// Whether all nodes that the tables name are there.
+    /// Checks that every node named outside the steps exists.
     fn validate_references(&self) -> Result<(), FileError> {
         self.require_nodes("mesh.byzantine", &self.mesh.byzantine)?;
         self.require_nodes("mesh.version", self.mesh.version.keys())?;
@@ -135,7 +137,7 @@ impl Scenario {
         self.require_nodes("core.keep_broken", self.core.keep_broken.iter().flat_map(Nodes::names))
     }
 
-    /// Whether the file names so many nodes to stay broken that nobody is left to agree.
+    /// Returns whether `core.keep_broken` excludes so many nodes that no core remains.
     fn keep_broken_leaves_no_core(&self) -> bool {
         let is_among = |names: &[String], name: &str| names.iter().any(|other| other == name);
         match &self.core.keep_broken {
@@ -146,12 +148,12 @@ impl Scenario {
                 let honest = self.node_names().filter(|name| !is_among(&self.mesh.byzantine, name)).count();
                 honest > 1 && *count as usize + 2 > honest
             }
-            // Fewer than half.
+            // These select fewer than half of the nodes.
             Some(Nodes::Minority | Nodes::Leader) | None => false,
         }
     }
 
-    /// Whether two honest nodes that are linked with each other are left; a mesh that has none has none to lose.
+    /// Returns whether two linked honest nodes remain outside `is_broken`. Also true if the mesh never had such a pair.
     pub(crate) fn leaves_core(&self, is_broken: impl Fn(&str) -> bool) -> bool {
         let is_honest = |name: &str| !self.mesh.byzantine.iter().any(|other| other == name);
         let links = links_of(self);
@@ -160,7 +162,7 @@ impl Scenario {
         !has_core || links.iter().any(|(a, b)| is_left(a) && is_left(b))
     }
 
-    /// Whether steps are about nodes that are there, and begin within the run.
+    /// Checks that every step names existing nodes, starts within the run and has its prerequisites.
     fn validate_steps(&self) -> Result<(), FileError> {
         for (index, step) in self.steps.iter().enumerate() {
             let key = format!("step[{}]", index + 1);
@@ -190,7 +192,8 @@ impl Scenario {
         Ok(())
     }
 
-    /// The verb that a step relies on, and under which name, if no step has it.
+    /// Returns the verb and label of the step that must produce the input of `action`, if the scenario has no such
+    /// step.
     fn missing_prerequisite<'a>(&self, action: &'a Action) -> Option<(&'static str, &'a Option<Label>)> {
         let (verb, wanted) = match action {
             Action::Import { name, .. } => ("bundle", name),
@@ -212,7 +215,7 @@ impl Scenario {
             Action::Byz { node: Nodes::Named(names), .. } => {
                 names.iter().find(|name| !self.mesh.byzantine.contains(name)).map(String::as_str)
             }
-            // Chance draws from the hostile ones only.
+            // Random selectors choose only among the Byzantine nodes.
             Action::Byz { .. } if self.mesh.byzantine.is_empty() => Some("*"),
             _ => None,
         }

@@ -1,5 +1,6 @@
-//! The verbs of steps with their arguments. What is written here is what files are read by, what they are printed
-//! by, and what `sim explain` tells.
+//! The verbs of scenario steps and their arguments.
+//!
+//! A single table drives parsing, formatting and the output of `sim explain`.
 
 use serde::{Deserialize, Serialize};
 use toml::Value;
@@ -14,51 +15,51 @@ use crate::scenario::format::selector::{Groups, Label, Links, Nodes};
 use crate::scenario::format::text::Count;
 use crate::sim::hostile::Act;
 
-/// Whether a step ends by itself.
+/// Whether a verb accepts a duration (the `for` key).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lasting {
-    /// It is over at once: `for` makes no sense.
+    /// The action is instantaneous, and `for` is rejected.
     No,
-    /// With `for` it is undone after that time, without it lasts until `heal` or the end.
+    /// `for` is optional. Without it, the effect lasts until `heal` or the end of the run.
     May,
-    /// `for` must say how long.
+    /// `for` is required.
     Must,
 }
 
-/// What is known of a verb.
+/// A row of the verb table: the description of one verb.
 #[derive(Clone, Copy, Debug)]
 pub struct Row {
-    /// Its name.
+    /// Name of the verb.
     pub name: &'static str,
-    /// What it does, in words.
+    /// Description of its effect.
     pub about: &'static str,
-    /// Whether it ends by itself.
+    /// Whether the verb accepts a duration.
     pub lasting: Lasting,
-    /// Its arguments.
+    /// Arguments of the verb.
     pub parameters: &'static [Parameter],
 }
 
-/// One argument of a verb.
+/// The description of one argument of a verb.
 #[derive(Clone, Copy, Debug)]
 pub struct Parameter {
-    /// Its key.
+    /// Key of the argument in a step table.
     pub key: &'static str,
-    /// What it means, in words, if it means something else than for most verbs.
+    /// Verb-specific description; empty if the default description of the key applies.
     means: &'static str,
-    /// Its type in Rust.
+    /// Name of the argument's Rust type.
     pub kind: &'static str,
-    /// What a value looks like, in words.
+    /// Function that describes the valid values.
     pub expected: fn() -> String,
 }
 
 impl Parameter {
-    /// Whether it must be there.
+    /// Returns whether the argument is required.
     #[must_use]
     pub fn is_required(&self) -> bool {
         !self.kind.starts_with("Option")
     }
 
-    /// What it means, in words.
+    /// Returns the description of the argument.
     #[must_use]
     pub fn about(&self) -> &'static str {
         match (self.means.trim(), self.key) {
@@ -72,7 +73,7 @@ impl Parameter {
     }
 }
 
-/// An argument that is drawn, or that names nodes.
+/// A mutable reference to an argument that can contain random choices or node names.
 #[derive(Debug)]
 #[expect(missing_docs, reason = "each variant is named after its type")]
 pub enum Open<'a> {
@@ -124,17 +125,17 @@ macro_rules! words {
 }
 
 words! {
-    /// How a disk goes wrong.
+    /// A kind of disk fault.
     DiskFault { Full, Slow, FsyncDelay, Eio, Flip, Lie }
-    /// What a power cut leaves of what was not synced.
+    /// The part of the unsynced data that survives a power loss.
     Unsynced { Nothing, All, Torn, Random }
-    /// What a store holds.
+    /// A kind of data in a store.
     Rows { Entries, Index }
-    /// What may happen to a bundle on its way.
+    /// Corruption of a bundle in transit.
     Damage { None, Truncated, Flipped }
-    /// How a subscriber reads.
+    /// The behaviour of a faulty subscriber.
     Reading { Slow, Never, Reconnects }
-    /// How a webhook's receiver fails.
+    /// The behaviour of a faulty webhook receiver.
     Receiving { Dead, Slow, Refuses }
 }
 
@@ -145,7 +146,8 @@ macro_rules! verbs {
             $($(#[doc = $means:literal])* $key:ident: $type:ty),+ $(,)?
         }
     )+) => {
-        /// A verb with its arguments, which stand in the order of their names: chance draws them in it.
+        /// A verb with its arguments. Arguments are declared in alphabetical order, which fixes the order of random
+        /// sampling.
         #[derive(Clone, Debug, PartialEq, Eq)]
         #[expect(missing_docs, reason = "`Parameter::about` describes the common arguments")]
         pub enum Action {$(
@@ -167,29 +169,29 @@ macro_rules! verbs {
         }),+];
 
         impl Action {
-            /// What is known of its verb.
+            /// Returns the description of the action's verb.
             #[must_use]
             pub fn row(&self) -> &'static Row {
                 let name = match self { $(Action::$verb { .. } => $name,)+ };
                 ROWS.iter().find(|row| row.name == name).expect("every verb has a row")
             }
 
-            /// What chance draws in it, and what names nodes.
+            /// Returns the arguments that can contain random choices or node names.
             pub fn open(&mut self) -> Vec<Open<'_>> {
                 match self { $(Action::$verb { $($key),+ } => [$($key.open()),+].into_iter().flatten().collect(),)+ }
             }
 
-            /// Keys and values as a file writes them, but for those of lines.
+            /// Returns the keys and TOML values of the arguments, except link settings.
             pub(super) fn values(&self) -> Vec<(&'static str, Value)> {
                 let is_own = |(_, value): &(&str, Value)| !value.is_table();
                 let all = match self {
                     $(Action::$verb { $($key),+ } => vec![$((stringify!($key), Value::try_from($key))),+],)+
                 };
-                // An option that is none has no value.
+                // Serialising `None` fails, which omits the key.
                 all.into_iter().filter_map(|(key, value)| Some((key, value.ok()?))).filter(is_own).collect()
             }
 
-            /// Reads the arguments of a verb.
+            /// Reads the arguments of `verb` from a step table.
             pub(super) fn read(verb: &str, keys: &mut Keys<'_>) -> Result<Action, FileError> {
                 match verb {
                     $($name => Ok(Action::$verb { $($key: keys.take(stringify!($key))?),+ }),)+
@@ -204,192 +206,192 @@ macro_rules! verbs {
 }
 
 verbs! {
-    /// cuts the mesh into groups; nodes that share a group stay connected, so that a node in two groups is a bridge
+    /// partitions the mesh into groups; nodes that share a group stay connected, so a node in two groups is a bridge
     Partition = "partition", May {
-        /// the groups; "*" is everybody whom no other group names
+        /// the groups; "*" matches all nodes that no other group names
         groups: Groups,
     }
-    /// cuts nodes off from everybody, from each other too
+    /// disconnects nodes from all other nodes, including each other
     Isolate = "isolate", May { node: Nodes }
-    /// leaves only the lines of a ring
+    /// cuts all links except those that form a ring
     Ring = "ring", May { node: Option<Nodes> }
-    /// leaves only the lines from each node to the next
+    /// cuts all links except those from each node to the next
     Line = "line", May { node: Option<Nodes> }
-    /// leaves only the lines to the first node
+    /// cuts all links except those to the first node
     Star = "star", May { node: Option<Nodes> }
-    /// cuts lines, "a->b" in one direction only
+    /// cuts links; "a->b" cuts one direction only
     Cut = "cut", May { link: Links }
-    /// nothing reaches the node, what it sends gets out
+    /// drops all inbound traffic of the node; outbound traffic is unaffected
     Deaf = "deaf", May { node: Nodes }
-    /// nothing that the node sends gets out, it still hears
+    /// drops all outbound traffic of the node; inbound traffic is unaffected
     Mute = "mute", May { node: Nodes }
-    /// cuts and heals lines again and again
+    /// cuts and heals links repeatedly
     Flap = "flap", Must {
         link: Links,
-        /// time from one change to the next, drawn each time
+        /// interval between changes, sampled each time
         period: Between<Span>,
     }
-    /// cuts nodes off one after another, and lets them back in another order
+    /// disconnects nodes one by one, then reconnects them in a different order
     Swizzle = "swizzle", Must { node: Option<Nodes> }
-    /// makes lines other ones: takes the keys of [link.*]
+    /// changes the network conditions of links; accepts the keys of [link.*]
     Set = "set", May {
         link: Links,
-        /// what they become
+        /// the new network conditions
         line: LineChange,
     }
-    /// ends the process without a word; what it had handed to the system is kept
+    /// kills the process; data already written to the operating system survives
     Kill = "kill", No { node: Nodes, restart_after: Option<Between<Span>> }
-    /// ends the process in good order
+    /// stops the process gracefully
     Stop = "stop", No { node: Nodes, restart_after: Option<Between<Span>> }
     /// starts a node that is down
     Start = "start", No { node: Nodes }
-    /// stops the process for a while; its clock goes on
+    /// suspends the process while its clock keeps running
     Pause = "pause", Must { node: Nodes }
-    /// leaves the process only a share of a processor
+    /// limits the CPU time of the process
     Cpu = "cpu", May {
         node: Nodes,
-        /// of one processor
+        /// fraction of one CPU
         share: Share,
     }
     /// limits the memory of the process
     Memory = "memory", May {
-        /// how much it may have
+        /// maximum memory
         limit: Bytes,
         node: Nodes,
     }
-    /// limits the open files of the process
+    /// limits the number of open files of the process
     Fds = "fds", May {
-        /// how many it may have
+        /// maximum number of open files
         limit: Count<1, 1_000_000>,
         node: Nodes,
     }
-    /// makes the disk a bad one
+    /// injects a disk fault
     Disk = "disk", May {
-        /// how much longer (slow, fsync_delay)
+        /// additional latency (slow, fsync_delay)
         delay: Option<Between<Span>>,
-        /// full: writes fail; slow, fsync_delay: they take longer; eio: some fail; flip: some come back changed; lie:
-        /// what it calls written is lost with the power
+        /// full: writes fail; slow, fsync_delay: writes take longer; eio: some operations fail; flip: some reads are
+        /// corrupt; lie: writes reported as durable are lost on power loss
         fault: DiskFault,
         node: Nodes,
-        /// how many (eio, flip)
+        /// fraction of operations affected (eio, flip)
         share: Option<Share>,
     }
-    /// cuts the power: what was not synced may be gone
+    /// cuts the power; unsynced data may be lost
     PowerLoss = "power_loss", No {
-        /// what is left of what was not synced; random by default
+        /// the part of the unsynced data that survives (default: random)
         keep: Option<Unsynced>,
         node: Nodes,
         restart_after: Option<Between<Span>>,
     }
-    /// gives power back: starts a node that is down
+    /// restores power and starts a node that is down
     PowerOn = "power_on", No { node: Nodes }
-    /// flips bits at rest in the store
+    /// flips bits of data at rest in the store
     Bitflip = "bitflip", No {
-        /// how many rows it hits; 1 by default
+        /// number of rows to corrupt (default: 1)
         count: Option<Count<1, 10_000>>,
         node: Nodes,
-        /// which ones: entries, or what follows from them (index); entries by default
+        /// rows to corrupt: entries, or index for derived data (default: entries)
         rows: Option<Rows>,
     }
-    /// cuts off the end of the store while the node is down
+    /// truncates the store while the node is down
     Truncate = "truncate", No {
         node: Nodes,
         restart_after: Option<Between<Span>>,
-        /// how much of it; 10% by default
+        /// fraction to remove (default: 10%)
         share: Option<Share>,
     }
-    /// copies the store, for restore_disk
+    /// copies the store for use by restore_disk
     SnapshotDisk = "snapshot_disk", No { name: Option<Label>, node: Nodes }
-    /// ends the process and puts the copy of snapshot_disk in place of the store
+    /// kills the process and replaces the store with the copy made by snapshot_disk
     RestoreDisk = "restore_disk", No { name: Option<Label>, node: Nodes, restart_after: Option<Between<Span>> }
-    /// backs the store up by command, while the node runs
+    /// backs up the store of a running node with the backup command
     Backup = "backup", No { name: Option<Label>, node: Nodes }
-    /// stops the node and restores that backup by command
+    /// stops the node and restores a backup with the restore command
     Restore = "restore", No { name: Option<Label>, node: Nodes, restart_after: Option<Between<Span>> }
-    /// ends the process and leaves it an empty disk
+    /// kills the process and erases its disk
     WipeDisk = "wipe_disk", No { node: Nodes, restart_after: Option<Between<Span>> }
-    /// runs a second process with the same key from a copy of the store
+    /// runs a second process with the same key on a copy of the store
     Clone = "clone", May { node: Nodes }
-    /// makes the wall clock a wrong one; the monotonic clock stays
+    /// skews the wall clock; the monotonic clock is unaffected
     Clock = "clock", May {
-        /// gains this much each hour
+        /// drift per hour
         drift: Option<Offset>,
-        /// this much more than before
+        /// step relative to the current offset
         jump: Option<Offset>,
         node: Nodes,
-        /// wrong by this much
+        /// absolute offset
         offset: Option<Offset>,
     }
-    /// restarts the node as another version
+    /// restarts the node with another software version
     Upgrade = "upgrade", No {
         node: Nodes,
-        /// which version
+        /// the version to run
         version: Version,
     }
-    /// the federation takes the member in, and its node starts; it is neither before
+    /// admits the member to the federation and starts its node; until then it is not a member and does not run
     Join = "join", No { node: Nodes }
-    /// the federation lets the member go, and its node stops
+    /// removes the member from the federation and stops its node
     Leave = "leave", No { node: Nodes }
-    /// the federation revokes the key of a node
+    /// revokes the key of a node
     Revoke = "revoke", No {
-        /// whose key
+        /// the nodes whose keys are revoked
         key: Nodes,
     }
-    /// the member has lost its root key; the others sign an epoch with a new one, which certifies its node
+    /// replaces a member's lost root key; the other members sign an epoch with the new key, which certifies its node
     ReplaceRoot = "replace_root", No { node: Nodes }
-    /// writes what a node holds to a file, to be carried by hand
+    /// exports the entries of a node to a bundle for offline transfer
     Bundle = "bundle", No { name: Option<Label>, node: Nodes }
-    /// reads a file of "bundle" at a node
+    /// imports a bundle created by a "bundle" step
     Import = "import", No {
-        /// what happened to it on its way; none by default
+        /// corruption in transit (default: none)
         damage: Option<Damage>,
         name: Option<Label>,
         node: Nodes,
-        /// how often; once by default
+        /// number of imports (default: 1)
         times: Option<Count<1, 10>>,
     }
-    /// somebody at a node writes alerts, beside the workload; many at once fill entries as an import does
+    /// publishes alerts on a node in addition to the workload; large batches fill entries as an import does
     Write = "write", No {
-        /// how many, all at once; 1 by default
+        /// number of alerts, published at once (default: 1)
         alerts: Option<Count<1, 10_000>>,
-        /// how urgent they are; routine by default
+        /// class of the alerts (default: routine)
         class: Option<Class>,
         node: Nodes,
-        /// text of each; 300B by default
+        /// text size of each alert (default: 300B)
         size: Option<Bytes>,
-        /// time for them to be shown wherever a node runs; without, nobody waits for that
+        /// deadline for the alerts to be visible on all running nodes; without it, delivery is not checked
         within: Option<Between<Span>>,
     }
-    /// a node named in mesh.byzantine turns hostile
+    /// makes a node listed in mesh.byzantine behave maliciously
     Byz = "byz", May {
-        /// what it does
+        /// the malicious behaviour
         act: Act,
         node: Nodes,
     }
-    /// a subscriber that reads slowly, or never
+    /// adds a subscriber that reads slowly or not at all
     Subscriber = "subscriber", May {
-        /// how it reads
+        /// behaviour of the subscriber
         mode: Reading,
         node: Nodes,
     }
-    /// a webhook's receiver that fails
+    /// adds a webhook receiver that fails
     Webhook = "webhook", May {
-        /// how it fails
+        /// failure mode of the receiver
         mode: Receiving,
         node: Nodes,
     }
-    /// undoes what is broken: all lines, clocks and disks, and starts what is down
+    /// undoes all faults of links, clocks and disks, and starts the nodes that are down
     Heal = "heal", No {
-        /// only these lines, and nothing else
+        /// heal only these links
         link: Option<Links>,
-        /// only these nodes and their lines
+        /// heal only these nodes and their links
         node: Option<Nodes>,
     }
-    /// checks the invariants that hold at any time
+    /// checks the invariants that must hold at all times
     Check = "check", No {
-        /// these nodes must come to hold the same; all that run by default
+        /// nodes that must converge (default: all running nodes)
         node: Option<Nodes>,
-        /// time for that; without, nobody waits for them to agree
+        /// deadline for convergence; without it, convergence is not checked
         within: Option<Between<Span>>,
     }
 }

@@ -1,4 +1,6 @@
-//! The verdict on a history. It needs no node, so a history can be judged again anywhere.
+//! History checker: evaluates the invariants on a recorded history.
+//!
+//! It does not access any node, so a history can be checked again later or on another host.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +14,7 @@ use crate::scenario::format::{Backend, Scenario};
 use crate::scenario::timings::Sample;
 use crate::scenario::verdict::{EffectCheck, INVARIANTS, Outcome, Violation};
 
-/// The invariants that clients can see broken, and how.
+/// The invariants whose violation clients can observe, each with the symptom that the checker detects.
 pub const CHECKED: &[(&str, &str)] = &[
     ("S1", "an acknowledged write that is on no node at the end, unless every store known to contain it was destroyed"),
     ("S2", "equal frontiers with different digests"),
@@ -32,7 +34,8 @@ pub const CHECKED: &[(&str, &str)] = &[
     ("R3", "more than 256 open files"),
     ("O4", "a panic or an unexpected process exit"),
 ];
-/// Counters of scenarios that the harness keeps. Nodes keep some more; the others are the simulator's alone.
+/// Scenario counters that the harness maintains. Nodes provide those in `METRICS`; all others exist only in the
+/// simulator.
 const COUNTED: &str = "cuts kills restarts pauses power_losses clock_changes hostile_acts limited bad_readers lies upgrades joined \
     left revoked replaced_roots clones restored_disks wiped_disks flips index_flips index_repairs imports imports_again checks \
     writes acknowledged refused_writes full_disks sealed replayed polls lost_sectors lost_batches torn_writes write_errors \
@@ -45,43 +48,44 @@ const LIMITATIONS: [&str; 4] = [
     "sites with several nodes",
 ];
 const SECOND: u64 = 1_000_000;
-/// Violations that are kept of one invariant.
+/// Maximum number of violations recorded per invariant.
 const VIOLATIONS_MAX: usize = 20;
 
-/// What is known of one node.
+/// The observations about one node.
 #[derive(Default)]
 struct NodeObservations<'h> {
-    /// When its first subscriber first and last heard of each write.
+    /// Times at which subscriber 0 first and last received each write, by mark.
     marks: BTreeMap<u64, (u64, u64)>,
-    /// What that one last heard of each alert.
+    /// The latest view of each alert that subscriber 0 received.
     views: BTreeMap<u64, &'h Alert>,
-    /// The events and the alerts that each reader got.
+    /// Event IDs and marks that each reader received.
     read: BTreeMap<Reader, (BTreeSet<&'h str>, BTreeSet<u64>)>,
-    /// Its store holds what it showed or acknowledged since then.
+    /// Time since which the store must retain everything that the node has shown or acknowledged.
     intact_since: u64,
     downs: Vec<u64>,
     dials: Vec<(u64, u64)>,
-    /// The witness, and when the revocation began and ended.
+    /// If the node was revoked: the witness, and the start and end times of the revocation.
     revoked: Option<(usize, u64, u64)>,
-    /// The writes that it shows in the end; `None` if it is no member then.
+    /// Marks that the node shows at the end, or `None` if it is no longer a member.
     final_marks: Option<BTreeSet<u64>>,
 }
 
 struct Checker<'h> {
-    /// By mark, with the time of the answer.
+    /// All writes by mark, with their completion times.
     writes: BTreeMap<u64, (&'h Write, u64)>,
-    /// The marks of cancels, by alert.
+    /// Marks of the cancellations of each alert.
     cancels: BTreeMap<u64, Vec<u64>>,
     nodes: Vec<NodeObservations<'h>>,
-    /// Invariants that something could have broken.
+    /// Invariants that the run exercised.
     exercised: BTreeSet<&'static str>,
     outcome: Outcome,
 }
 
-/// Judges the text of a history; gives its scenario too.
+/// Checks the text of a history, and returns the outcome and the scenario that was run.
 ///
 /// # Errors
-/// It is no history, or that of a run that did not come to its end.
+///
+/// Fails if the text is not a valid history or if the run did not finish.
 pub fn check_history(history: &str) -> anyhow::Result<(Outcome, Scenario)> {
     let mut records = serde_json::Deserializer::from_str(history).into_iter().collect::<Result<Vec<Record>, _>>()?;
     records.sort_by_key(|record| record.at);
@@ -169,7 +173,7 @@ impl<'h> Checker<'h> {
         self.outcome.counters.get(name).copied().unwrap_or(0)
     }
 
-    /// The writes that a view contains.
+    /// Returns the marks of the writes that a view contains.
     fn marks_of(&self, alert: &Alert) -> Vec<u64> {
         let cancels = self.cancels.get(&alert.mark).filter(|_| alert.is_cancelled).into_iter().flatten();
         alert.edits.iter().chain(cancels).copied().chain([alert.mark]).collect()
@@ -181,7 +185,7 @@ impl<'h> Checker<'h> {
         pair.is_none_or(|pair| pair.map(member).contains(&member(node)))
     }
 
-    /// What holds of anything that a node shows.
+    /// Checks the invariants that apply to any view: no fabricated data (S3) and confidentiality (S9).
     fn check_view(&mut self, at: u64, node: usize, alert: &Alert) {
         let is_sent = |mark: &u64| self.writes.get(mark).is_some_and(|(write, _)| write.alert == alert.mark);
         let is_cancel_sent = self.cancels.get(&alert.mark).is_some_and(|cancels| !cancels.is_empty());
@@ -194,7 +198,7 @@ impl<'h> Checker<'h> {
         }
     }
 
-    /// A node shows no less of an alert than before, but for what a revocation takes back.
+    /// Checks that a node's view of an alert never regresses (S6, S7), except for changes retracted by a revocation.
     fn check_monotonicity(&mut self, at: u64, node: usize, alert: &'h Alert) {
         let Some(before) = self.nodes[node].views.insert(alert.mark, alert) else { return };
         let is_valid =
@@ -208,7 +212,7 @@ impl<'h> Checker<'h> {
         }
     }
 
-    /// One line, with those before it in mind.
+    /// First pass: checks one record against the records that precede it.
     fn observe(&mut self, record: &'h Record) {
         let at = record.at;
         match &record.event {
@@ -217,7 +221,8 @@ impl<'h> Checker<'h> {
             Event::Write(write) if write.is_fair => {
                 let (latency_us, Write { node, status, .. }) = (at.saturating_sub(write.began), write);
                 self.outcome.timings.writes.push(Sample { at_us: write.began, latency_us });
-                // An alert may have ended or been taken back, and a reader not be known yet or any more.
+                // These rejections are legitimate: the alert may have ended or been retracted, or the reader may not be
+                // a member.
                 let is_valid_response =
                     write.is_acknowledged() || matches!((status, write.sealed_for), (404 | 409, _) | (422, Some(_)));
                 self.require("L1", at, is_valid_response && latency_us <= SECOND, || {
@@ -249,7 +254,7 @@ impl<'h> Checker<'h> {
             }),
             Event::Down { node } => self.nodes[*node].downs.push(at),
             Event::Died { node, how } => self.require("O4", at, false, || format!("node {node}: {how}")),
-            // What it had sent before may still be on its way to the subscriber.
+            // Allow 100 ms for earlier events that are still in transit to the subscriber.
             Event::Destroyed { node } => {
                 (self.nodes[*node].intact_since, self.nodes[*node].views) = (at + SECOND / 10, BTreeMap::new())
             }
@@ -305,7 +310,7 @@ impl<'h> Checker<'h> {
             .map(|(node, (frontier, digest))| format!("\nnode {node}: frontier {frontier:.8}, digest {digest:.8}"));
         let lines = String::from_iter(lines);
         self.require("L2", at, took.is_some(), || format!("healed nodes did not converge{lines}"));
-        // Beyond a gap nodes may hold what no frontier tells: that is a failure to agree.
+        // Nodes may store entries beyond a gap, which the frontier omits. That counts as a failure to converge.
         let are_alike = took.is_some() || states.iter().any(|state| state.0.is_empty() || state.0 != states[0].0);
         for invariant in ["S2", "S12"].into_iter().take(1 + usize::from(self.count("clock_changes") > 0)) {
             self.require(invariant, at, are_alike, || format!("equal frontiers but different digests{lines}"));
@@ -322,7 +327,7 @@ impl<'h> Checker<'h> {
         for reader in readers {
             let [(events, received), (all_events, _)] =
                 [reader, &Reader::Replay].map(|reader| read.get(reader).unwrap_or(&empty));
-            // A poll of TAXII reads names alone.
+            // TAXII polls read only the alert titles, not the edits.
             let required =
                 |alert: &Alert| if *reader == Reader::Taxii { vec![alert.mark] } else { self.marks_of(alert) };
             let alert = alerts.iter().find(|alert| {
@@ -336,7 +341,8 @@ impl<'h> Checker<'h> {
         }
     }
 
-    /// Whether a store that is known to have held an acknowledged write has lasted to the end.
+    /// Returns whether a write must be durable: it is acknowledged, not revoked, and was in a store that survived the
+    /// run.
     fn must_survive(&self, write: &Write) -> bool {
         let received = |node: usize| self.nodes[node].marks.get(&write.mark).copied();
         let has_kept = |node: usize| {
@@ -349,20 +355,20 @@ impl<'h> Checker<'h> {
         write.is_acknowledged() && is_valid && (0..self.nodes.len()).any(has_kept)
     }
 
-    /// The readers of an alert that show one of its writes in the end, and those that do not.
+    /// Splits the nodes that may read `alert` into those that show the write `mark` at the end and those that do not.
     fn holders(&self, alert: u64, mark: u64) -> (Vec<usize>, Vec<usize>) {
         let readers =
             (0..self.nodes.len()).filter(|node| self.nodes[*node].final_marks.is_some() && self.may_read(*node, alert));
         readers.partition(|node| self.nodes[*node].final_marks.as_ref().is_some_and(|holds| holds.contains(&mark)))
     }
 
-    /// One line, with the whole run in mind.
+    /// Second pass: checks one record against the complete history.
     fn check_retrospectively(&mut self, record: &Record, duration: Span) {
         let describe = |write: &Write| format!("{:?} mark-{} on node {}", write.verb, write.mark, write.node);
         match &record.event {
             Event::Write(write) => {
                 let (present, missing) = self.holders(write.alert, write.mark);
-                // An edit goes with its alert, which is judged by itself.
+                // If the whole alert is lost, report only its publication and not each of its edits.
                 if self.must_survive(write)
                     && (write.verb == Verb::Publish || !self.holders(write.alert, write.alert).0.is_empty())
                 {

@@ -1,4 +1,4 @@
-//! People and programs at a node. They know nothing but its public API, and record all that they are told.
+//! Workload clients of a node. They use only its public API and record every response in the history.
 
 use std::time::Duration;
 
@@ -16,9 +16,9 @@ use crate::scenario::format::verbs::{Action, Reading, Receiving};
 use crate::sim::rng::SimRng;
 use crate::sim::workload;
 
-/// What the text of every sealed alert begins with.
+/// Prefix of the text of every sealed alert, which the leak check searches for.
 pub(super) const SECRET: &str = "for-two-members-only";
-/// Alerts of one bulk request.
+/// Number of alerts per bulk request.
 const BULK_ALERTS: usize = 1_000;
 
 fn draft(mark: u64, class: Class, body: &str) -> Value {
@@ -61,7 +61,7 @@ impl Machine {
         self.send(run, Write { sealed_for, ..self.attempt(run, Verb::Publish, mark, mark) }, Method::POST, "", &alert);
     }
 
-    /// As an import does.
+    /// Publishes one alert per mark through the bulk endpoint, as an import does.
     pub(super) fn publish_all(&self, run: &Run, marks: &[u64], class: Class, size: usize) {
         for marks in marks.chunks(BULK_ALERTS) {
             let mut rng = run.rng(&format!("texts from {}", marks[0]));
@@ -76,7 +76,9 @@ impl Machine {
         }
     }
 
-    /// Updates or cancels an alert of one's own, and answers another's; `false` if none such is in force here.
+    /// Updates or cancels `alert` if this member owns it, and responds to it otherwise.
+    ///
+    /// Returns `false` if the alert is unknown on this node or already cancelled.
     pub(super) fn edit(&self, run: &Run, alert: u64, cancels: bool) -> bool {
         let known = self.state().alerts.get(&alert).filter(|(known, _)| !known.is_cancelled).cloned();
         let Some((Alert { id, .. }, is_own)) = known else { return false };
@@ -97,7 +99,7 @@ impl Machine {
         true
     }
 
-    /// One write of the workload.
+    /// Performs one random write of the workload.
     pub(super) fn random_write(&self, run: &Run, mut rng: SimRng) {
         let work = &run.scenario.workload;
         let roll = rng.below(1_000_000);
@@ -122,7 +124,9 @@ impl Machine {
         self.state().received.entry(reader).or_default().extend(marks);
     }
 
-    /// Follows the stream, and goes on from its cursor whenever that breaks. Steps hinder subscriber 1.
+    /// Reads the event stream until the run ends, resuming from the last cursor after each disconnect.
+    ///
+    /// `subscriber` steps affect only subscriber 1.
     pub(super) fn subscribe(&self, run: &Run, reader: Reader) {
         let mode = || {
             let mode = self
@@ -156,7 +160,7 @@ impl Machine {
         }
     }
 
-    /// Receives a webhook, as badly as steps say.
+    /// Receives webhooks until the run ends, failing as the active `webhook` step specifies.
     pub(super) fn receive(&self, run: &Run) -> anyhow::Result<()> {
         let (receiver, mut before) = (Receiver::bind([10, 77, 0, 254].into())?, None);
         receiver.subscribe(&self.client, "hook", &[])?;
@@ -172,7 +176,7 @@ impl Machine {
                 },
                 None => |_| 200,
             });
-            // Whoever has mended a receiver does not wait for the back-off.
+            // Resume the subscription once the fault ends, as an operator would, instead of waiting for the backoff.
             if mode.is_some()
                 || (before.is_some() && self.client.post("/api/v1/subscriptions/hook/resume", &json!({})).is_ok())
             {
@@ -186,7 +190,7 @@ impl Machine {
         Ok(())
     }
 
-    /// Asks TAXII again and again for what was added since the last answer.
+    /// Polls TAXII every `every_ms` milliseconds for objects added since the previous response.
     pub(super) fn poll(&self, run: &Run, every_ms: u64) {
         let (mut after, mut due) = ("1970-01-01T00:00:00Z".to_owned(), 0);
         while run.continues_after(20) {
@@ -205,7 +209,7 @@ impl Machine {
         }
     }
 
-    /// All alerts that the node lists.
+    /// Returns all alerts that the node lists.
     pub(super) fn list(&self) -> anyhow::Result<Vec<Alert>> {
         let (mut alerts, mut cursor) = (Vec::new(), String::new());
         loop {

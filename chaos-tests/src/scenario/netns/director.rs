@@ -1,5 +1,7 @@
-//! A run from its first node to the last line of its history, in the phases of a simulated one: faults while people work, a
-//! healed core that must agree, then everybody.
+//! Orchestration of a run on real processes.
+//!
+//! The phases match those of the simulator: faults under load, convergence of a healed core, and convergence of all
+//! nodes.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -32,9 +34,9 @@ use crate::scenario::timings::StepInterval;
 use crate::scenario::trace;
 use crate::sim::rng::SimRng;
 
-/// Time for everybody to link at the start and to agree in the end, at least.
+/// Timeout for the nodes to link at the start, and minimum timeout for the final convergence.
 const CONVERGE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Writes that wait for a node that does not answer; people give up further ones.
+/// Maximum number of writes queued for an unresponsive node. Further writes are dropped.
 const WRITES_QUEUED_MAX: usize = 64;
 
 type Job = Box<dyn FnOnce(&Run, &Machine) -> anyhow::Result<()> + Send>;
@@ -46,7 +48,7 @@ enum Task {
     Start(usize),
     Write(SimRng),
     Replay(trace::Event),
-    /// Looks whether a step's condition holds.
+    /// Polls the condition of a conditional step.
     Poll(Condition, Occurrence),
 }
 
@@ -55,22 +57,24 @@ struct Director {
     names: Vec<String>,
     wan: Wan,
     network_faults: NetworkFaults,
-    /// By millisecond and ticket.
+    /// Scheduled tasks, ordered by time in milliseconds and then by ID.
     tasks: BTreeMap<(u64, FaultId), Task>,
     last_id: FaultId,
-    /// Of each machine one does what steps say, one after the other, and one writes: the timeline waits for neither.
+    /// One worker per machine that executes its steps in order. Writes have their own workers, and the timeline blocks
+    /// on neither.
     operators: Vec<SyncSender<Job>>,
     writers: Vec<SyncSender<Job>>,
-    /// The marks of the alerts of a trace.
+    /// Marks of the replayed alerts, by their number in the trace.
     replayed: BTreeMap<usize, u64>,
-    /// The last deadline that a step has set.
+    /// The latest deadline that a step has set, in microseconds.
     deadline: u64,
 }
 
-/// Plays a run, in the namespaces that [`run`](super::run()) has made.
+/// Executes a run inside the namespaces that [`run`](super::run()) has created.
 ///
 /// # Errors
-/// The harness failed, or a command of the manual did.
+///
+/// Fails if the harness or one of the `vatra` commands that it runs fails.
 pub fn run_inner(args: &InnerArgs) -> anyhow::Result<()> {
     ensure!(
         std::process::id() == 2,
@@ -88,7 +92,7 @@ pub fn run_inner(args: &InnerArgs) -> anyhow::Result<()> {
     }
     let mut history = lock(&run.history);
     history.flush()?;
-    // Readers that are still at work write no half line behind it.
+    // Never release the lock, so that client threads that are still running cannot append a partial line.
     std::mem::forget(history);
     result
 }
@@ -162,7 +166,7 @@ impl Director {
         );
     }
 
-    /// Whether the write was taken on.
+    /// Queues a write on `node`. Returns `false` if its queue is full.
     fn write(&self, node: usize, write: impl FnOnce(&Run, &Machine) + Send + 'static) -> bool {
         let job = |run: &Run, machine: &Machine| {
             write(run, machine);
@@ -171,7 +175,7 @@ impl Director {
         self.writers[node].try_send(Box::new(job)).is_ok()
     }
 
-    /// Waits until these have done all that they were told.
+    /// Waits until `workers` have finished their queued jobs, then returns the first harness failure, if any.
     fn wait_for(&self, workers: &[SyncSender<Job>]) -> anyhow::Result<()> {
         for worker in workers {
             let (done, is_done) = sync_channel(1);
@@ -200,7 +204,7 @@ impl Director {
                 .directions()
                 .into_iter()
                 .filter(|(from, to)| *from == machine.index && run.machines[*to].is_running());
-            // In a large mesh a node keeps links with a few only.
+            // In a large mesh, a node keeps links to only a few peers.
             let status = machine.client.status().unwrap_or_default();
             links_up_in(&status).len() >= neighbours.count().min(2) && status["site_group"]["has_quorum"] == true
         };
@@ -396,7 +400,7 @@ impl Director {
         self.run.record(Event::Deadline { nodes, marks, until });
     }
 
-    /// Heals some lines, ends all faults of these nodes, and starts them.
+    /// Heals the directions selected by `is_selected`, ends all faults of `nodes`, and starts them.
     fn heal(&mut self, nodes: &[usize], is_selected: impl FnMut(usize, usize) -> bool) {
         self.network_faults.clear(&mut self.wan, is_selected);
         self.network_faults.reshape(&mut self.wan, &self.run.scenario, &self.names);
@@ -412,7 +416,7 @@ impl Director {
         else {
             return condition.comparison.holds(self.counters().get(&condition.counter).unwrap_or(&0));
         };
-        // A frozen node would hold the timeline up.
+        // Do not query a disturbed node: if it is suspended, the request would block the timeline.
         let is_healthy = machine.state().undisturbed().is_some();
         let status = || is_healthy.then(|| machine.client.status().ok()).flatten();
         let value = match condition.counter.as_str() {
@@ -443,7 +447,8 @@ impl Director {
         sums
     }
 
-    /// These are healed, each writes, and all must come to hold and show the same.
+    /// Heals `nodes`, publishes an alert on each, and records whether their frontiers and digests converge within
+    /// `time`.
     fn await_convergence(&mut self, nodes: &[usize], is_core: bool, time: Duration) -> anyhow::Result<()> {
         let (run, began) = (self.run.clone(), self.run.now());
         run.note(format!("healed: {}", Vec::from_iter(nodes.iter().map(|node| self.names[*node].as_str())).join(", ")));
@@ -468,10 +473,10 @@ impl Director {
         Ok(())
     }
 
-    /// Records what each node holds, once its readers have had their time, and looks for secrets in files.
+    /// Waits for the readers to catch up, records the alerts of each node, and searches logs and files for sealed text.
     fn record_final_state(&self, time: Duration) -> anyhow::Result<()> {
         let run = &self.run;
-        // Who has heard of the last alert has read the whole stream.
+        // A reader that has received this final alert has read the whole stream.
         let last = run.members().find(|machine| self.can_write(machine.index)).map(|writer| (writer, run.next_mark()));
         last.iter().for_each(|(writer, mark)| writer.publish(run, *mark, Class::Routine, "last", None));
         for machine in run.members() {
@@ -482,7 +487,7 @@ impl Director {
                 let corrupt_rows =
                     || machine.client.status().unwrap_or_default()["store"]["damaged"].as_u64().unwrap_or(0);
                 poll_until(time, || corrupt_rows() == 0);
-                // A node that lists nothing shows nothing.
+                // If the list request fails, the node is recorded as having no alerts.
                 let alerts = machine
                     .list()
                     .inspect_err(|error| run.note(format!("{}: {error:#}", machine.name)))
@@ -509,7 +514,7 @@ impl Director {
             if log.contains(SECRET) {
                 run.record(Event::Leak { file: format!("the log of {}", machine.name) });
             }
-            // The node's own count knows nothing of rot that it has overlooked.
+            // Run fsck, because the node's own count omits corruption that it has not detected.
             if has_rot
                 && machine.stop(run)?
                 && let Err(error) = run.federation.vatra(&format!("fsck --dir nodes/{}", machine.name))
@@ -521,7 +526,7 @@ impl Director {
             }
         }
         if run.scenario.workload.sealed.0 > 0 {
-            // Backups and bundles too.
+            // The search includes backups and bundles.
             let found =
                 crate::lab::cli::run(command("grep -rlaF --exclude=*.image").arg(SECRET).arg(&run.federation.work))?;
             ensure!(
@@ -535,7 +540,7 @@ impl Director {
     }
 }
 
-/// A thread for one machine; it ends with the process at the latest.
+/// Spawns a detached thread that works on one machine.
 fn spawn(run: &Arc<Run>, node: usize, work: impl FnOnce(&Run, &Machine) + Send + 'static) {
     let run = run.clone();
     std::thread::spawn(move || work(&run, &run.machines[node]));

@@ -1,7 +1,8 @@
-//! A disk with a volatile write cache under a real ext4.
+//! An emulated disk with a volatile write cache, under a real ext4 file system.
 //!
-//! This process serves it over NBD (the protocol's "oldstyle" handshake); `nbdfuse` makes a file of that, and a loop device a
-//! block device. What was not flushed is lost with the power, sector by sector.
+//! This process serves the disk over NBD (with the protocol's "oldstyle" handshake). `nbdfuse` exposes it as a file,
+//! and a loop device exposes that file as a block device. On power loss, each unflushed sector may be lost
+//! independently.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -22,35 +23,35 @@ use crate::sim::rng::SimRng;
 
 const DISK_BYTES: u64 = 4 << 30;
 const SECTOR_BYTES: usize = 512;
-/// A power cut waits so long for a flush, which is the worst moment for one.
+/// Time that a power loss waits for a flush, which is the most harmful moment to interrupt.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(300);
 const READ: u16 = 0;
 const WRITE: u16 = 1;
 const FLUSH: u16 = 3;
 const EIO: u32 = 5;
 
-/// What is wrong with a disk.
+/// The active faults of a disk.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Faults {
-    /// Added to each flush.
+    /// Latency added to each flush.
     pub delay: Span,
-    /// Writes and flushes that fail.
+    /// Fraction of writes and flushes that fail.
     pub errors: Share,
-    /// Reads with a flipped bit.
+    /// Fraction of reads that return a flipped bit.
     pub flips: Share,
-    /// Flushes are answered and not done.
+    /// Whether flushes are acknowledged without being performed.
     pub ignores_flushes: bool,
 }
 
 pub(super) struct Device {
     durable: File,
-    /// Sectors that were written and not flushed, by offset.
+    /// Unflushed sectors, by byte offset.
     cache: BTreeMap<u64, Vec<u8>>,
     rng: SimRng,
-    /// The next flush cuts the power, which leaves this share of the cache.
+    /// If set, the next flush causes a power loss that preserves this fraction of the cache.
     armed: Option<Share>,
     has_power: bool,
-    /// A request failed since the file system was mounted, which may have given up for it.
+    /// Whether a request has failed since the last mount, which may have made the file system read-only.
     pub has_failed: bool,
     pub faults: Faults,
     pub counts: BTreeMap<&'static str, u64>,
@@ -66,7 +67,7 @@ impl Device {
         *self.counts.entry(name).or_default() += more;
     }
 
-    /// Empties the cache; this share of it becomes durable.
+    /// Empties the cache. Each sector becomes durable with probability `share` and is lost otherwise.
     fn drain(&mut self, share: Share) -> io::Result<()> {
         let (kept, lost): (Vec<_>, Vec<_>) =
             std::mem::take(&mut self.cache).into_iter().partition(|_| self.rng.hits(share));
@@ -81,7 +82,8 @@ impl Device {
         self.armed.take().map_or(Ok(()), |share| self.drain(share))
     }
 
-    /// Does one request; `false` if it fails. A loop device asks for whole sectors.
+    /// Executes one NBD request and returns `false` if it fails. Assumes whole sectors, which a loop device always
+    /// requests.
     fn request(&mut self, kind: u16, offset: u64, bytes: &mut [u8]) -> io::Result<bool> {
         if kind == FLUSH && self.armed.is_some() && !self.cache.is_empty() {
             self.cut_power()?;
@@ -141,16 +143,17 @@ fn serve(mut client: UnixStream, device: &Mutex<Device>) -> io::Result<()> {
 }
 
 pub(super) struct Disk {
-    /// Where it is mounted; its other files have this name with extensions.
+    /// Mount point. The disk's auxiliary files use the same path with different extensions.
     mount_point: PathBuf,
-    /// `nbdfuse` must not see the file system that rests on it: as the last to leave it would wait for itself.
+    /// Mount namespace of `nbdfuse`. It must not see the ext4 mount that it backs, or it would deadlock as the last
+    /// process to release it.
     fuse_namespace: Arc<Namespace>,
     nbdfuse: Mutex<Option<Child>>,
     pub device: Arc<Mutex<Device>>,
 }
 
 impl Disk {
-    /// A disk with the files of a folder, to be mounted over it.
+    /// Creates a disk that contains the files of the directory `mount_point` and will be mounted over it.
     pub(super) fn new(mount_point: &Path, fuse_namespace: Arc<Namespace>, rng: SimRng) -> anyhow::Result<Disk> {
         let image = File::create_new(mount_point.with_extension("image"))?;
         image.set_len(DISK_BYTES)?;
@@ -165,7 +168,7 @@ impl Disk {
         Ok(Disk { mount_point: mount_point.to_owned(), fuse_namespace, nbdfuse: Mutex::default(), device })
     }
 
-    /// Mounts it, unless it is.
+    /// Checks and mounts the file system, unless it is already mounted.
     pub(super) fn mount(&self) -> anyhow::Result<()> {
         let mut nbdfuse = lock(&self.nbdfuse);
         if nbdfuse.is_some() {
@@ -174,14 +177,14 @@ impl Disk {
         let [image, file, socket, ready] =
             ["image", "nbd", "sock", "pid"].map(|extension| self.mount_point.with_extension(extension));
         let faults = std::mem::take(&mut lock(&self.device).faults);
-        // As at a boot. Its exit code says whether it had work; what it cannot mend fails below.
+        // Check the file system, as at boot. The exit code is ignored: unrepairable corruption makes the mount fail.
         crate::lab::cli::run(command(if faults.ignores_flushes { "e2fsck -y -f" } else { "e2fsck -y" }).arg(image))?;
         lock(&self.device).has_power = true;
         lock(&self.device).has_failed = false;
         let mut start = self.fuse_namespace.command("nbdfuse -C 1 -P");
         *nbdfuse = Some(start.args([&ready, &file]).arg("--unix").arg(socket).stderr(Stdio::null()).spawn()?);
         ensure!(poll_until(Duration::from_secs(20), || fs::remove_file(&ready).is_ok()), "nbdfuse failed to start");
-        // A loop device belongs to no namespace. One that is detached while it is open goes with its last user.
+        // Loop devices are not namespaced. Detaching one while it is open makes the kernel free it after its last use.
         let device = execute(self.fuse_namespace.command("losetup --find --show").arg(file))?;
         let _open = File::open(device.trim())?;
         execute(command("losetup --detach").arg(device.trim()))?;
@@ -190,14 +193,15 @@ impl Disk {
         Ok(())
     }
 
-    /// Cuts the power in the next flush, or soon; this share of what was not flushed is kept.
+    /// Cuts the power during the next flush, or after a short timeout. The fraction `share` of the unflushed sectors
+    /// survives.
     pub(super) fn cut_power(&self, share: Share) -> io::Result<()> {
         lock(&self.device).armed = Some(share);
         poll_until(FLUSH_TIMEOUT, || !lock(&self.device).has_power);
         lock(&self.device).cut_power()
     }
 
-    /// Takes away what the kernel remembers of it. No process has files open there.
+    /// Unmounts the file system, which discards the kernel's caches. No process may have files open on it.
     pub(super) fn unmount(&self) -> anyhow::Result<()> {
         let Some(mut nbdfuse) = lock(&self.nbdfuse).take() else { return Ok(()) };
         execute(command("umount").arg(&self.mount_point))?;

@@ -1,4 +1,4 @@
-//! Founding and changing the federation of a run, with the commands of the manual.
+//! Creation and amendment of a run's federation, using the documented `vatra` commands.
 
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -16,23 +16,23 @@ use super::system::execute;
 use crate::lab::lock;
 use crate::scenario::format::Scenario;
 
-/// Where the others find a node, as `vatra lab new` numbers them. The emulator listens there.
+/// Returns the public address of a node, as assigned by `vatra lab new`. The WAN emulator listens on it.
 pub(super) fn public_address(node: usize) -> SocketAddr {
     (Ipv4Addr::new(10, 77, 0, node as u8 + 1), 4100 + 2 * node as u16).into()
 }
 
 pub(super) struct Federation {
-    /// Commands run here, and all their files are here.
+    /// Working directory of all commands and their files.
     pub work: PathBuf,
     pub binary: PathBuf,
-    /// Of each member, in the order of the scenario.
+    /// Member codes, in scenario order.
     pub codes: Vec<String>,
-    /// Who signs the next epoch; held while one is made.
+    /// Members that sign the next epoch. The lock also serialises the creation of epochs.
     signers: Mutex<Vec<usize>>,
 }
 
 impl Federation {
-    /// Makes keys and nodes for everybody, and a charter of those who do not join later.
+    /// Creates keys and nodes for all members, and a founding charter that lists `founders`.
     pub(super) fn create(work: &Path, scenario: &Scenario, founders: &[usize]) -> anyhow::Result<Federation> {
         let mut codes = Vec::from_iter(scenario.node_names().map(str::to_uppercase));
         if codes.iter().any(|code| code.parse::<MemberCode>().is_err()) {
@@ -60,7 +60,7 @@ impl Federation {
         format!("lab/members/{}", self.codes[node].to_lowercase())
     }
 
-    /// The name that `vatra lab new` gave a member's node.
+    /// Returns the name that `vatra lab new` assigned to a member's node.
     pub(super) fn node_name(&self, node: usize) -> String {
         format!("{}-1", self.codes[node].to_lowercase())
     }
@@ -70,7 +70,7 @@ impl Federation {
         format!("charter add draft {}/member.toml{role}", self.keys(node))
     }
 
-    /// Makes the draft the newest charter.
+    /// Signs the draft and makes it the current charter.
     fn sign(&self, signers: &[usize]) -> anyhow::Result<()> {
         signers.iter().try_for_each(|node| self.vatra(&format!("charter sign draft --member {}", self.keys(*node))))?;
         self.vatra("charter verify draft --out next")?;
@@ -78,12 +78,14 @@ impl Federation {
         Ok(fs::rename(self.work.join("next"), self.work.join("charter"))?)
     }
 
-    /// Puts the newest charter into the directory of a node.
+    /// Copies the current charter into a node's directory.
     pub(super) fn install_charter(&self, dir: &Path) -> anyhow::Result<()> {
         Ok(vatra_store::replace_file(&dir.join("charter.vatra"), &fs::read(self.work.join("charter"))?)?)
     }
 
-    /// Makes an epoch with a change about one member, who does not sign it, and puts it into force at another.
+    /// Creates an epoch that applies `change` to the member `subject`, and activates it on another node.
+    ///
+    /// The subject does not sign the epoch.
     fn next_epoch(&self, run: &Run, subject: &Machine, change: &str) -> anyhow::Result<()> {
         let signers = lock(&self.signers);
         self.vatra("charter new --from charter --out draft")?;
@@ -116,7 +118,7 @@ impl Federation {
         Ok(())
     }
 
-    /// The member's node does not run.
+    /// Replaces a member's root key. The member's node must be stopped.
     pub(super) fn replace_root(&self, run: &Run, machine: &Machine) -> anyhow::Result<()> {
         let (keys, code, name) = (self.keys(machine.index), &self.codes[machine.index], &machine.name);
         fs::remove_dir_all(self.work.join(&keys))?;
@@ -131,7 +133,7 @@ impl Federation {
     }
 }
 
-/// Where the operator sits who brings a new epoch: at the first other node that is well.
+/// Returns the node on which a new epoch is activated: the first honest, undisturbed member other than `subject`.
 fn witness<'r>(run: &'r Run, subject: &Machine) -> anyhow::Result<&'r Machine> {
     let is_honest = |machine: &Machine| !run.scenario.mesh.byzantine.contains(&machine.name);
     let found = run

@@ -1,7 +1,8 @@
-//! All that clients and the harness saw in a run, one line of JSON each: `history.jsonl`.
+//! The history of a run (`history.jsonl`): everything that the clients and the harness observed, as JSON Lines.
 //!
-//! Every write carries a *mark*, a number of its own: a new alert in its title, an update as a vulnerability, an answer as a
-//! sighting. So any view tells which writes it contains. Nodes are numbered, times are microseconds since the run began.
+//! Every write carries a unique number, its *mark*. A new alert has the mark in its title, an update adds it as a
+//! vulnerability, and a response adds it as a sighting. Any view therefore identifies the writes that it contains.
+//! Nodes are identified by index, and times are in microseconds since the start of the run.
 #![expect(missing_docs, reason = "the undocumented fields are described by their names")]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,10 +12,10 @@ use serde_json::Value;
 
 use crate::scenario::timings::StepInterval;
 
-/// Name of the file.
+/// File name of the history.
 pub const FILE: &str = "history.jsonl";
 
-/// One line.
+/// One line of the history: an event and its time.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Record {
     pub at: u64,
@@ -22,46 +23,48 @@ pub struct Record {
     pub event: Event,
 }
 
-/// What happened.
+/// An observation during a run.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(tag = "event", rename_all = "snake_case")]
 pub enum Event {
-    /// The first line.
+    /// The start of the run; always the first line.
     Began { scenario: String, nodes: Vec<String>, reproduce: String },
-    /// For people.
+    /// A human-readable timeline entry.
     Note { text: String },
-    /// A step began.
+    /// A step started.
     Step(StepInterval),
-    /// A write was answered or given up.
+    /// A write completed or timed out.
     Write(Write),
-    /// A reader got an alert, in the event with this id.
+    /// A reader received an alert in the event `id`.
     Read { node: usize, reader: Reader, id: String, alert: Alert },
-    /// These nodes must show these writes by then; with no marks, all that they had acknowledged.
+    /// A replication deadline: `nodes` must show the writes whose numeric IDs are in `marks` by `until`. If `marks` is
+    /// empty, this applies to all writes that they had acknowledged.
     Deadline { nodes: Vec<usize>, marks: Vec<u64>, until: u64 },
-    /// A node served after so long.
+    /// A restarted node became ready after `took` microseconds.
     Started { node: usize, took: u64 },
-    /// The harness took a node down.
+    /// The harness stopped or killed a node.
     Down { node: usize },
-    /// A process ended by itself, or did not come to serve.
+    /// A process exited unexpectedly or failed to start.
     Died { node: usize, how: String },
-    /// What only this node held may be gone: its store was wiped, put back, damaged or lied to.
+    /// Data stored only on this node may be lost, because its store was wiped, rolled back, corrupted or not flushed.
     Destroyed { node: usize },
-    /// Its key was revoked from after what the witness held, at some time from now until `ended`.
+    /// The node's key was revoked between now and `ended`. Only the entries that `witness` had stored remain valid.
     Revoked { node: usize, witness: usize, ended: u64 },
-    /// What a process uses; `dials` since its last such line.
+    /// Resource usage of a process. `dials` counts connection attempts since its previous sample.
     Usage { node: usize, memory: u64, files: u64, dials: u64 },
-    /// Healed nodes came to agree after so long, or did not; with the frontier and digest of each.
+    /// Healed nodes converged after `took` microseconds, or failed to. `states` has the frontier hash and digest of
+    /// each.
     Agreed { is_core: bool, nodes: Vec<usize>, took: Option<u64>, states: Vec<(String, String)> },
-    /// What a node lists in the end, who read there, and how many of its rows are damaged.
+    /// The final state of a node: its alerts, its readers and its number of corrupt rows.
     Holds { node: usize, alerts: Vec<Alert>, readers: Vec<Reader>, damaged: u64 },
-    /// A file has the text of a sealed alert.
+    /// A file contains the plaintext of a sealed alert.
     Leak { file: String },
-    /// The last line: the counters when the steps were over, and now.
+    /// The end of the run, with the counters after the last step (`bitten`) and at the end.
     Ended { bitten: BTreeMap<String, u64>, counters: BTreeMap<String, u64> },
 }
 
 impl Event {
-    /// The nodes that it names.
+    /// Returns the indices of the nodes that the event refers to.
     pub(super) fn nodes(&self) -> Vec<usize> {
         match self {
             Event::Write(write) => write.sealed_for.into_iter().chain([write.node]).collect(),
@@ -81,32 +84,32 @@ impl Event {
     }
 }
 
-/// One write.
+/// A write request and its result.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Write {
     pub node: usize,
     pub verb: Verb,
     pub mark: u64,
-    /// The mark with which the alert was published.
+    /// Mark of the write that published the alert.
     pub alert: u64,
-    /// The one other node that may read it, if it is a new sealed alert.
+    /// The only other node that may read the alert, if the write publishes a sealed alert.
     pub sealed_for: Option<usize>,
     pub began: u64,
-    /// Of HTTP; 0 without an answer.
+    /// HTTP status, or 0 if there was no response.
     pub status: u16,
-    /// Whether it came alone, and nothing was done to the node's process or disk meanwhile.
+    /// Whether this was a single request and the node's process and disk were undisturbed throughout.
     pub is_fair: bool,
 }
 
 impl Write {
-    /// Whether the node has promised to keep it.
+    /// Returns whether the node acknowledged the write as durable.
     #[must_use]
     pub fn is_acknowledged(&self) -> bool {
         matches!(self.status, 200 | 201)
     }
 }
 
-/// What a write does.
+/// The operation of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Verb {
@@ -116,20 +119,20 @@ pub enum Verb {
     Cancel,
 }
 
-/// Who reads at a node.
+/// A consumer of alerts on a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Reader {
-    /// It follows the stream and goes on from its cursor. Number 0 is never hindered, and gives the times of deliveries.
+    /// A stream subscriber that resumes from its cursor. Subscriber 0 is never faulty and provides the delivery times.
     Subscriber(usize),
-    /// It reads the stream from its start, when all is over.
+    /// A subscriber that reads the whole stream at the end of the run.
     Replay,
     Webhook,
     Taxii,
 }
 
 impl Reader {
-    /// Whether it has to have heard of an alert in the end.
+    /// Returns whether this reader must have received `alert` by the end of the run.
     #[must_use]
     pub fn must_receive(self, alert: &Alert) -> bool {
         match self {
@@ -140,15 +143,15 @@ impl Reader {
     }
 }
 
-/// What matters of a view.
+/// The parts of an alert's view that the checker uses.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Alert {
     pub id: String,
-    /// The one in its title.
+    /// Mark in the title.
     pub mark: u64,
-    /// Those of its updates and answers.
+    /// Marks of the alert's updates and responses.
     pub edits: BTreeSet<u64>,
-    /// Also if an update crossed the cancel, which the view then says.
+    /// Whether the alert is cancelled, including a cancellation that a concurrent update disputes.
     pub is_cancelled: bool,
     pub is_sealed: bool,
 }
@@ -166,7 +169,7 @@ impl Alert {
             .map(|sighting| &sighting["id"]);
         Some(Alert {
             id: view["id"].as_str()?.to_owned(),
-            // No write has the mark 0.
+            // Mark 0 belongs to no write, so an alert without a mark fails the check.
             mark: mark_in(view.get("title")?).unwrap_or(0),
             edits: view["vulnerabilities"]
                 .as_array()

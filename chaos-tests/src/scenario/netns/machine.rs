@@ -1,4 +1,4 @@
-//! One machine of a run: its network namespace, its disk and clock, and the node on it.
+//! An emulated machine: a network namespace, a disk, a clock and the node that runs on it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -22,11 +22,11 @@ use crate::scenario::format::verbs::{Action, DiskFault};
 use crate::scenario::network::FaultId;
 use crate::sim::rng::SimRng;
 
-/// A client gives a request up after this long.
+/// Request timeout of the clients, in seconds.
 const REQUEST_SECONDS_MAX: u64 = 15;
-/// A store whose disk has failed tries it again each second; it has two tries to notice that it works.
+/// Grace period after a disk fault. A store retries a failed disk every second, and gets two attempts to recover.
 const DISK_RETRY: Duration = Duration::from_secs(2);
-/// Counters of scenarios that nodes keep, with their metrics.
+/// Scenario counters that nodes provide, with the names of their metrics.
 pub(super) const METRICS: [(&str, &str); 7] = [
     ("fetched", "vatra_entries_served_total"),
     ("retracted", "vatra_changes_retracted_total"),
@@ -40,15 +40,15 @@ pub(super) const METRICS: [(&str, &str); 7] = [
 pub(super) struct Machine {
     pub index: usize,
     pub name: String,
-    /// The machine that it is a copy of, or itself.
+    /// Index of the machine that this one is a clone of, or its own index.
     pub original: usize,
     pub dir: PathBuf,
     pub client: Client,
     pub disk: Option<Disk>,
-    /// The file from which libfaketime reads how wrong the clock is.
+    /// File from which libfaketime reads the clock offset.
     clock: Option<PathBuf>,
     network: Namespace,
-    /// Held while the process starts or ends.
+    /// The node process. Locked while it starts or stops.
     pub node: Mutex<Node>,
     state: Mutex<State>,
 }
@@ -58,31 +58,33 @@ pub(super) struct State {
     pub is_member: bool,
     pub runs_previous: bool,
     pub is_losing_power: bool,
-    /// Something was done to its files that no store has to survive.
+    /// Whether the store may legitimately fail to open, because of a fault that it is not required to survive.
     pub may_not_open: bool,
-    /// The process, while it serves.
+    /// ID of the process, while it is serving.
     pub pid: Option<Pid>,
     pub starts: u64,
     pub acknowledged: u64,
-    /// Steps that are under way here, and since when.
+    /// Active steps on this machine, with their start times.
     pub faults: BTreeMap<FaultId, (u64, Action)>,
-    /// How often one began or ended.
+    /// Number of times that the set of active steps has changed.
     changes: u64,
-    /// When a fault of its disk last ended.
+    /// Time at which the last disk fault ended.
     pub(super) disk_healed: Option<Instant>,
-    /// What people here have seen, by mark, and whether it is their own.
+    /// Alerts received by subscriber 0, by mark, each with whether this member owns it.
     pub alerts: BTreeMap<u64, (Alert, bool)>,
-    /// The alerts that each reader has heard of.
+    /// Marks that each reader has received.
     pub received: BTreeMap<Reader, BTreeSet<u64>>,
 }
 
 impl State {
-    /// What the latest step under way that cares about something says of it.
+    /// Returns the first `Some` that `select` yields for the active steps, newest first.
     pub(super) fn fault<T>(&self, select: impl Fn(&Action) -> Option<T>) -> Option<T> {
         self.faults.values().rev().find_map(|(_, action)| select(action))
     }
 
-    /// While the node has to answer at once, a number that changes if it ever did not have to.
+    /// Returns a generation number if the node is currently required to respond promptly.
+    ///
+    /// Two equal results show that the node was undisturbed between the calls.
     pub(super) fn undisturbed(&self) -> Option<u64> {
         let is_harmless = |action: &Action| {
             matches!(action, Action::Clock { .. } | Action::Subscriber { .. } | Action::Webhook { .. })
@@ -94,7 +96,7 @@ impl State {
         (serves && self.faults.values().all(|(_, action)| is_harmless(action))).then_some(self.starts + self.changes)
     }
 
-    /// The soft limits on the size of files and on open files.
+    /// Returns the soft limits on file size and open files that the active steps impose.
     fn limits(&self) -> [(Resource, &'static str, Option<u64>); 2] {
         let size = self.fault(|action| matches!(action, Action::Disk { fault: DiskFault::Full, .. }).then_some(0));
         let files = self.fault(|action| if let Action::Fds { limit, .. } = action { Some(limit.0) } else { None });
@@ -102,13 +104,13 @@ impl State {
     }
 }
 
-/// Where a node really listens for others; its API has the next port.
+/// Returns the real mesh address of a node. Its API uses the next port.
 pub(super) fn own_address(node: usize) -> SocketAddr {
     (Ipv4Addr::new(10, 78, node as u8, 2), 4100).into()
 }
 
 impl Machine {
-    /// Wires a namespace to the harness's, which alone it can reach, and installs a node; starts nothing.
+    /// Creates a network namespace that can reach only the harness, and installs a node in it without starting it.
     pub(super) fn new(
         (index, name, original): (usize, &str, usize),
         federation: &Federation,
@@ -167,16 +169,16 @@ impl Machine {
     }
 
     pub(super) fn signal(&self, signal: Signal) {
-        // One that has just ended needs none.
+        // Ignore errors: the process may have just exited.
         let _ = self.state().pid.map(|pid| kill_process(pid, signal));
     }
 
-    /// Makes its files reachable.
+    /// Mounts the machine's emulated disk, if it has one.
     pub(super) fn mount(&self) -> anyhow::Result<()> {
         self.disk.as_ref().map_or(Ok(()), Disk::mount)
     }
 
-    /// Starts the node of a member, unless it runs, and waits until it serves.
+    /// Starts the node and waits until it serves requests. Does nothing if it is already running or is not a member.
     pub(super) fn start(&self, run: &Run) -> anyhow::Result<()> {
         if self.is_running() || !self.state().is_member {
             return Ok(());
@@ -224,7 +226,7 @@ impl Machine {
         self.start(run)
     }
 
-    /// A node without a disk or without files to open has a right to end.
+    /// Records an unexpected exit as a violation, unless an active disk fault or open-file limit excuses it.
     fn record_death(&self, run: &Run, cause: String) {
         let is_excused = |action: &Action| {
             matches!(action, Action::Fds { .. } | Action::Disk { fault: DiskFault::Eio | DiskFault::Flip, .. })
@@ -235,7 +237,7 @@ impl Machine {
         }
     }
 
-    /// Ends the process in some way, and kills what is left of it; whether it ran.
+    /// Ends the process with `shutdown`, then kills it if necessary. Returns whether it was running.
     pub(super) fn end(
         &self,
         run: &Run,
@@ -257,7 +259,8 @@ impl Machine {
         self.end(run, |_| Ok(()))
     }
 
-    /// In good order; a node that is frozen, or waits for its disk, is killed after a while as a service manager would.
+    /// Stops the node gracefully. A node that is suspended or blocked on its disk is killed after a timeout, as a
+    /// service manager would do.
     pub(super) fn stop(&self, run: &Run) -> anyhow::Result<bool> {
         let is_healthy = self.state().undisturbed().is_some();
         self.end(run, |node| {
@@ -270,7 +273,7 @@ impl Machine {
         })
     }
 
-    /// Leaves it its keys and its configuration.
+    /// Kills the node and deletes its store and fence. Its keys and configuration remain.
     pub(super) fn wipe(&self, run: &Run) -> anyhow::Result<()> {
         self.kill(run)?;
         self.mount()?;
@@ -278,7 +281,7 @@ impl Machine {
         execute(command("rm -rf store fence").current_dir(&self.dir)).map(drop)
     }
 
-    /// Changes which steps are under way here, and makes process, disk and clock what they say.
+    /// Applies `change` to the set of active steps, then updates the process, disk and clock to match.
     pub(super) fn change_faults(
         &self,
         run: &Run,
@@ -303,7 +306,7 @@ impl Machine {
         }
         for (resource, _, limit) in state.limits() {
             let default_limit = getrlimit(resource);
-            // It may have just ended.
+            // Ignore errors: the process may have just exited.
             let _ = state.pid.map(|pid| {
                 prlimit(Some(pid), resource, Rlimit { current: limit.or(default_limit.current), ..default_limit })
             });
@@ -314,7 +317,7 @@ impl Machine {
         self.set_clock(run.now())?;
         let Some(disk) = &self.disk else { return Ok(()) };
         lock(&disk.device).faults = faults;
-        // After errors ext4 stays read-only until it is checked and mounted anew.
+        // After I/O errors, ext4 stays read-only until it is checked and remounted.
         if faults.errors.0 == 0 && lock(&disk.device).has_failed {
             let ran = self.kill(run)?;
             disk.unmount()?;
@@ -338,7 +341,8 @@ impl Machine {
         Ok(fs::rename(file.with_extension("next"), file)?)
     }
 
-    /// Leaves the process a share of every tenth of a second while a step says so. It needs no control group, and so no root.
+    /// Enforces `cpu` steps by suspending the process for part of every 100 ms. Unlike a cgroup, this does not require
+    /// root.
     pub(super) fn throttle(&self, run: &Run) {
         let mut runs_ms = 0;
         while run.continues_after(runs_ms) {
@@ -353,7 +357,9 @@ impl Machine {
         }
     }
 
-    /// How many damaged entries its log names, and how many of them are whole again. The metrics leave out what a start meets.
+    /// Returns the number of corrupt entries reported in the node's log, and how many of them have been repaired.
+    ///
+    /// Uses the log because the metrics omit corruption that is found during startup.
     pub(super) fn flips(&self) -> [(&'static str, u64); 2] {
         let log = lock(&self.node).log().unwrap_or_default();
         let rows = log.lines().filter_map(|line| line.split_once("corruption=row ")?.1.split_once(" of entries"));
@@ -362,7 +368,8 @@ impl Machine {
         [("flips_found", found), ("flips_mended", found.saturating_sub(left.unwrap_or(found)))]
     }
 
-    /// Looks twice a second at what the process uses and counts, and whether it is still there.
+    /// Samples the process's resource usage and metrics twice per second, enforces memory limits, and detects
+    /// unexpected exits.
     pub(super) fn watch(&self, run: &Run) -> anyhow::Result<()> {
         let mut counted = BTreeMap::new();
         while run.continues_after(500) {

@@ -1,4 +1,4 @@
-//! What the threads of one run share.
+//! State shared by the threads of a run.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -18,17 +18,17 @@ use crate::sim::rng::SimRng;
 pub(super) struct Run {
     pub scenario: Scenario,
     pub federation: Federation,
-    /// In the order of the scenario, then one for the copy of each node that is cloned.
+    /// Machines in scenario order, followed by one for each clone.
     pub machines: Vec<Machine>,
-    /// The binary of the version before.
+    /// Binary of the previous version.
     pub previous: Option<PathBuf>,
-    /// When all nodes were linked for the first time.
+    /// Start of the timeline: the time at which all nodes were first linked.
     pub began: OnceLock<Instant>,
     pub history: Mutex<BufWriter<File>>,
     pub counts: Mutex<BTreeMap<&'static str, u64>>,
-    /// The last mark that was given out.
+    /// The most recently assigned mark.
     pub marks: AtomicU64,
-    /// What first went wrong with the harness itself.
+    /// The first failure of the harness itself.
     pub failure: Mutex<Option<anyhow::Error>>,
     pub is_over: AtomicBool,
 }
@@ -51,7 +51,7 @@ impl Run {
         self.fail_on(line.map_err(Into::into).and_then(|line| Ok(writeln!(lock(&self.history), "{line}")?)));
     }
 
-    /// For the timeline, and for whoever watches.
+    /// Adds a line to the timeline and prints it for the progress display.
     pub(super) fn note(&self, text: String) {
         println!("{text}");
         self.record(Event::Note { text });
@@ -75,13 +75,13 @@ impl Run {
         self.marks.fetch_add(1, Ordering::Relaxed) + 1
     }
 
-    /// Waits for a time; whether the run goes on.
+    /// Sleeps for `ms` milliseconds, then returns whether the run is still in progress.
     pub(super) fn continues_after(&self, ms: u64) -> bool {
         std::thread::sleep(Duration::from_millis(ms));
         !self.is_over.load(Ordering::Relaxed)
     }
 
-    /// The machines of the federation as it is now.
+    /// Returns the machines that are currently members of the federation.
     pub(super) fn members(&self) -> impl Iterator<Item = &Machine> {
         self.machines.iter().filter(|machine| machine.state().is_member)
     }

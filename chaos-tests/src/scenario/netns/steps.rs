@@ -1,4 +1,4 @@
-//! What each verb does to a machine.
+//! Implementation of the verbs that act on a machine.
 
 use std::fs;
 use std::ops::ControlFlow;
@@ -27,7 +27,7 @@ fn label(name: &Option<Label>) -> &str {
 }
 
 impl Machine {
-    /// A step begins here.
+    /// Starts a step on this machine.
     pub(super) fn perform(&self, run: &Run, fault_id: FaultId, action: &Action) -> anyhow::Result<()> {
         let (federation, is_member) = (&run.federation, self.state().is_member);
         let activate = |counter| {
@@ -64,7 +64,7 @@ impl Machine {
                 self.retire(run).and_then(|()| federation.leave(run, self)).map(|()| ("left", true))?
             }
             Action::Revoke { .. } if is_member => {
-                // An honest node stops; a thief goes on.
+                // An honest node stops when it is revoked; a node with a stolen key keeps running.
                 self.state().is_member = false;
                 if !run.scenario.mesh.byzantine.contains(&self.name) {
                     self.stop(run)?;
@@ -139,27 +139,28 @@ impl Machine {
             Action::Bitflip { count, rows, .. } if store.exists() => {
                 let ran = self.stop(run)?;
                 self.flip(run, count.map_or(1, |count| count.0 as usize), *rows)?;
-                // The fault lasts until the node has found the rows, and has fetched them or restarted to make its store anew.
+                // The fault lasts until the node has detected the corrupt rows and has refetched them or restarted to
+                // rebuild its store.
                 self.state().disk_healed = Some(Instant::now() + Duration::from_secs(4));
                 if *rows != Some(Rows::Index) {
                     run.record(Event::Destroyed { node: self.index });
                 }
                 return if ran { self.start(run) } else { Ok(()) };
             }
-            // It finds nothing to do.
+            // The step's precondition does not hold, so it has no effect.
             _ => return Ok(()),
         }
         run.record(Event::Destroyed { node: self.index });
-        // What the harness has written must outlast the next power cut.
+        // Files written by the harness must survive a later power loss.
         execute(command("sync -f").arg(&self.dir)).map(drop)
     }
 
-    /// The machine for its copy.
+    /// Returns the machine reserved for this machine's clone.
     pub(super) fn clone_machine<'r>(&self, run: &'r Run) -> Option<&'r Machine> {
         run.machines.iter().find(|other| other.original == self.index && other.index != self.index)
     }
 
-    /// It stops and does not come back.
+    /// Stops the node permanently.
     pub(super) fn retire(&self, run: &Run) -> anyhow::Result<()> {
         self.state().is_member = false;
         self.stop(run).map(drop)
@@ -175,7 +176,7 @@ impl Machine {
                 Share(run.rng(&format!("{} {}", self.name, self.state().starts)).below(Share::MAX.0))
             }
         };
-        // People go on writing until the power is gone, so that there is a flush to cut.
+        // Clients keep writing until the power is cut, so that there is a flush to interrupt.
         self.state().is_losing_power = true;
         disk.cut_power(share)?;
         let ran = self.kill(run)?;
@@ -187,7 +188,7 @@ impl Machine {
         disk.unmount().map(|()| ran)
     }
 
-    /// Copies files while the process is frozen, as a snapshot of a machine does.
+    /// Copies `files` while the process is suspended, like a snapshot of a virtual machine.
     fn copy(&self, run: &Run, files: &str, to: &Path) -> anyhow::Result<()> {
         execute(command("rm -rf").arg(to))?;
         fs::create_dir(to)?;
@@ -196,7 +197,9 @@ impl Machine {
         copied.and(self.change_faults(run, |_| ()))
     }
 
-    /// Flips a bit in each of some rows, below their checksums. Most bits of the engine's file belong to no row.
+    /// Flips one bit in each of `count` random rows without updating their checksums.
+    ///
+    /// Goes through the storage engine, because most bits of its file do not belong to any row.
     fn flip(&self, run: &Run, count: usize, rows: Option<Rows>) -> anyhow::Result<()> {
         let (spaces, counter) =
             if rows == Some(Rows::Index) { (&INDEX[..], "index_flips") } else { (&[Space::Entries][..], "flips") };

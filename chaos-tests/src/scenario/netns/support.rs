@@ -1,4 +1,4 @@
-//! What of a scenario can be done to real processes, and on this machine.
+//! Checks of whether the `netns` backend and this host support a scenario.
 
 use anyhow::{Context, ensure};
 
@@ -11,10 +11,11 @@ use crate::scenario::plan::Plan;
 use crate::scenario::simulated::check_counters;
 use crate::sim::hostile::Act;
 
-/// Whether real processes can run a scenario with this seed; gives what it takes.
+/// Checks that real processes can run `scenario` with `seed`, and returns the injectors that it requires.
 ///
 /// # Errors
-/// The first thing that they cannot do.
+///
+/// Returns the first feature of the scenario that this backend does not support.
 pub fn check(scenario: &Scenario, seed: u64) -> Result<Vec<Injector>, FileError> {
     if !scenario.backends.contains(&Backend::Netns) {
         return Err(FileError::at("backends", "the list does not include \"netns\""));
@@ -40,19 +41,19 @@ pub fn check(scenario: &Scenario, seed: u64) -> Result<Vec<Injector>, FileError>
     Ok(Injector::ALL.into_iter().filter(is_needed).collect())
 }
 
-/// A means of making faults that a machine may lack.
+/// A fault injection mechanism that may be unavailable on a host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Injector {
-    /// Namespaces, which every run needs.
+    /// Linux namespaces, which every run requires.
     Namespaces,
-    /// libfaketime.
+    /// Clock skew through libfaketime.
     Clocks,
-    /// A block device that the harness serves.
+    /// A block device served by the harness.
     Disks,
 }
 
 impl Injector {
-    /// All of them.
+    /// All injectors.
     pub const ALL: [Injector; 3] = [Injector::Namespaces, Injector::Clocks, Injector::Disks];
 
     pub(super) fn of(action: &Action) -> Injector {
@@ -64,7 +65,7 @@ impl Injector {
         }
     }
 
-    /// The faults that it makes.
+    /// Returns a description of the faults that the injector provides.
     #[must_use]
     pub fn faults(self) -> &'static str {
         match self {
@@ -76,10 +77,11 @@ impl Injector {
         }
     }
 
-    /// Tries whether this user has it on this machine.
+    /// Checks that the injector is available to this user on this host.
     ///
     /// # Errors
-    /// What would give it.
+    ///
+    /// The error describes how to make it available.
     pub fn probe(self) -> anyhow::Result<()> {
         match self {
             Injector::Namespaces => {

@@ -1,4 +1,4 @@
-//! The programs of the system that a run uses, and namespaces made with them.
+//! Wrappers for the system tools that a run uses, and namespaces created with them.
 
 use std::io::Read;
 use std::path::PathBuf;
@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 
-/// A command; ordinary users lack the folders of `ip` and others in their path.
+/// Builds a command from a space-separated line. Adds the `sbin` directories, which unprivileged users lack, to `PATH`.
 pub(super) fn command(words: &str) -> Command {
     let mut words = words.split(' ');
     let mut command = Command::new(words.next().unwrap_or_default());
@@ -15,7 +15,7 @@ pub(super) fn command(words: &str) -> Command {
     command
 }
 
-/// Runs a command to its good end; gives what it printed.
+/// Runs `command` and returns its standard output. Fails unless it exits with code 0.
 pub(super) fn execute(command: &mut Command) -> anyhow::Result<String> {
     Ok(crate::lab::cli::run(command)?
         .expect_code(0)
@@ -23,17 +23,19 @@ pub(super) fn execute(command: &mut Command) -> anyhow::Result<String> {
         .stdout)
 }
 
-/// What is added to this command runs as root of new namespaces, which end with it, with the calling thread, or after so
-/// many seconds.
+/// Returns a command prefix that runs its arguments as root in new network, PID and mount namespaces.
+///
+/// The namespaces are destroyed when the command exits, when the calling thread exits, or after `seconds_max` seconds.
 pub(super) fn in_new_namespaces(seconds_max: u64) -> Command {
     let user = if rustix::process::geteuid().is_root() { "" } else { " --map-root-user" };
-    // The first process of the namespace takes all others with it. It is `timeout`, which never waits for a failing disk.
+    // When PID 1 of a namespace exits, the kernel kills all other processes in it. PID 1 is `timeout`, which never
+    // blocks on a failing disk.
     command(&format!(
         "setpriv --pdeathsig KILL unshare{user} --net --pid --mount-proc --kill-child timeout -s KILL {seconds_max}"
     ))
 }
 
-/// A namespace of one kind, kept by a process that does nothing else.
+/// A Linux namespace of one kind, kept alive by an idle process.
 pub(super) struct Namespace {
     kind: &'static str,
     keeper: Child,
@@ -58,18 +60,18 @@ impl Namespace {
         self.keeper.id()
     }
 
-    /// A command that runs in it.
+    /// Builds a command that runs in this namespace.
     pub(super) fn command(&self, words: &str) -> Command {
         command(&format!("nsenter --{} --target {} {words}", self.kind, self.pid()))
     }
 }
 
-/// Where Debian has libfaketime.
+/// Returns the path of libfaketime on Debian.
 pub(super) fn faketime() -> PathBuf {
     format!("/usr/lib/{}-linux-gnu/faketime/libfaketimeMT.so.1", std::env::consts::ARCH).into()
 }
 
-/// Waits until something is so; `false` if the time ran out.
+/// Polls `condition` until it holds. Returns `false` if `timeout` expires first.
 pub(super) fn poll_until(timeout: Duration, mut condition: impl FnMut() -> bool) -> bool {
     let began = Instant::now();
     while !condition() {

@@ -1,4 +1,4 @@
-//! A run as one page that needs nothing else, and as JUnit's XML.
+//! Reports of a run as a self-contained HTML page and as JUnit XML.
 
 use std::fmt::Write;
 
@@ -14,10 +14,10 @@ table{border-collapse:collapse;width:100%}td{border-top:1px solid #dde2e8;paddin
 td:nth-child(2){white-space:nowrap}.pass{color:#17692f}.fail,.FAIL{color:#b3261e;font-weight:600}.void{color:#8a5a00}\
 .not{color:#66707d}svg text{font-size:12px;fill:#4a5461}svg line{stroke:#dde2e8}.fault{fill:#d9730d}\
 .shade{fill:#d9730d;opacity:.09}.bar{fill:#2160a8}summary{cursor:pointer;margin-top:1rem}";
-/// Where time begins in a picture and how wide it is, in its own units.
+/// Left edge and width of the time axis, in SVG units.
 const LEFT: f64 = 110.0;
 const WIDTH: f64 = 870.0;
-/// Bars of a chart.
+/// Number of bars in a chart.
 const BARS: usize = 290;
 
 fn escaped(text: &str) -> String {
@@ -25,14 +25,14 @@ fn escaped(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
 }
 
-/// Why an invariant failed or was not tested.
+/// Returns the escaped evidence for a failed invariant, or the reason that it was not tested.
 fn reason(outcome: &Outcome, id: &str) -> String {
     let mut evidence = String::new();
     write_evidence(&mut evidence, outcome, id);
     escaped(outcome.untested.get(id).filter(|_| evidence.is_empty()).unwrap_or(&evidence))
 }
 
-/// Pictures over one axis of time.
+/// Renderer for SVG charts that share one time axis.
 struct Charts<'a> {
     bands: &'a [StepInterval],
     end_ms: u64,
@@ -62,7 +62,7 @@ impl Charts<'_> {
         svg + inside + "</svg>"
     }
 
-    /// A row for each verb.
+    /// Renders the timeline of the steps, with one row per verb.
     fn steps(&self) -> String {
         let (mut verbs, mut inside) = (Vec::new(), String::new());
         for band in self.bands {
@@ -114,7 +114,7 @@ impl Charts<'_> {
     }
 }
 
-/// The page. `scenario` is the text that was run.
+/// Renders the HTML report. `scenario` is the TOML text that was run.
 #[must_use]
 pub fn html(outcome: &Outcome, scenario: &str) -> String {
     let (name, verdict, timings) = (escaped(&outcome.scenario), headline(outcome.verdict), &outcome.timings);
@@ -158,7 +158,9 @@ pub fn html(outcome: &Outcome, scenario: &str) -> String {
     page + "</html>\n"
 }
 
-/// A test case for each invariant, for the expectations and for what must bite: a void run is not green.
+/// Renders the JUnit report, with one test case per invariant, one for `[expect]` and one for `[must_bite]`.
+///
+/// A void run therefore counts as a failure.
 #[must_use]
 pub fn junit(outcome: &Outcome) -> String {
     let of_invariants =

@@ -1,4 +1,4 @@
-//! Members that come, go and lose their keys.
+//! Simulated charter changes: members that join or leave, and key revocation.
 
 use vatra_model::Seq;
 use vatra_model::charter::{CharterMember, MemberRole, Revocation};
@@ -8,19 +8,20 @@ use crate::sim::Federation;
 use crate::sim::disk::Keep;
 
 impl Simulation {
-    /// Somebody who runs gets the newest charter from an operator; it spreads from there.
+    /// Installs the latest charter on one running node other than `excluded`, from which it replicates.
     fn spread_charter(&mut self, excluded: usize) {
         let node = self.operator(excluded);
         self.world.install_charter(node);
     }
 
-    /// Where the operator sits who brings a newer charter: at a node that runs and is honest, if there is one.
+    /// Returns the node on which a new charter is installed: a running honest node other than `excluded`, if there is
+    /// one.
     fn operator(&self, excluded: usize) -> usize {
         let runs = |node: &usize| *node != excluded && self.is_started(*node) && !self.is_hostile(*node);
         (0..self.names.len()).find(runs).unwrap_or(excluded)
     }
 
-    /// The federation takes a member in, and its node starts with the charter that names it.
+    /// Adds a member to the charter and starts its node with the new epoch.
     pub(super) fn join(&mut self, node: usize) {
         if self.members[node] {
             return;
@@ -41,8 +42,7 @@ impl Simulation {
         self.world.start(node);
     }
 
-    /// The federation lets a member go, and its node stops. A federation has one full member at least: the last one
-    /// stays.
+    /// Removes a member from the charter and stops its node. The last full member cannot leave.
     pub(super) fn leave(&mut self, node: usize) {
         if !self.members[node] {
             return;
@@ -59,8 +59,10 @@ impl Simulation {
         self.spread_charter(node);
     }
 
-    /// A node's key is revoked, in worlds of odd seeds by its member alone: what an operator sees of it at another node
-    /// stays valid, wherever the rest has come. An honest node stops; a thief goes on.
+    /// Revokes a node's key. With an odd seed, the node's own member revokes it without a new epoch.
+    ///
+    /// Only the entries that the operator's node has stored remain valid, even if later ones have reached other nodes.
+    /// An honest node stops; a Byzantine node keeps running.
     pub(super) fn revoke(&mut self, node: usize) {
         if !self.members[node] {
             return;

@@ -1,20 +1,20 @@
-//! What can be counted: for `[must_bite]`, `[expect.metric]` and `when`.
+//! The counters available to `[must_bite]`, `[expect.metric]` and `when`.
 
 use vatra_replica::Event as ReplicaEvent;
 
 use crate::scenario::simulated::simulation::Simulation;
 
-/// Something that is counted.
+/// A named counter of the whole mesh.
 pub struct Counter {
-    /// Its name.
+    /// Name of the counter.
     pub name: &'static str,
-    /// What it counts, in words.
+    /// Description of the counted events.
     pub about: &'static str,
-    /// Its value.
+    /// Function that reads the current value.
     pub read: fn(&Simulation) -> u64,
 }
 
-/// Counters that the stage keeps itself, by name.
+/// Returns a reader for a counter that the scenario runner maintains, rather than the world.
 fn own(name: &'static str) -> impl Fn(&Simulation) -> u64 {
     move |simulation| simulation.counted.get(name).copied().unwrap_or(0)
 }
@@ -35,7 +35,7 @@ macro_rules! bites {
     };
 }
 
-/// All counters.
+/// All counters of the whole mesh.
 pub const COUNTERS: &[Counter] = &[
     bites!("dropped_by_cut", "frames that were blocked by a cut link or lost with its connection"),
     bites!("dropped_by_kill", "frames that were lost because a process ended"),
@@ -184,7 +184,7 @@ pub const COUNTERS: &[Counter] = &[
     Counter {
         name: "vatra_panics_total",
         about: "panics of the core; the first one ends the run",
-        // A panic ends the run as a broken O4 before anybody counts.
+        // Always zero here: a panic ends the run and is reported as a violation of O4.
         read: |_| 0,
     },
 ];
@@ -193,7 +193,7 @@ fn count_events(simulation: &Simulation, predicate: impl Fn(&ReplicaEvent) -> bo
     simulation.world.replica_events.iter().filter(|(_, event)| predicate(event)).count() as u64
 }
 
-/// Counters of one node, for `when`.
+/// Names and descriptions of the per-node counters, which a scenario step's `when` condition can test.
 pub const NODE_COUNTERS: &[(&str, &str)] = &[
     ("entries", "entries on the node's disk"),
     ("acknowledged", "writes that the node acknowledged"),
@@ -202,7 +202,7 @@ pub const NODE_COUNTERS: &[(&str, &str)] = &[
     ("fork_proofs", "fork proofs that the node has stored"),
 ];
 
-/// A counter of one node.
+/// Returns the value of a per-node counter, or 0 if the name is unknown.
 #[must_use]
 pub(super) fn node_value(simulation: &Simulation, node: usize, counter: &str) -> u64 {
     let state = &simulation.world.nodes[node];
@@ -216,7 +216,7 @@ pub(super) fn node_value(simulation: &Simulation, node: usize, counter: &str) ->
     }
 }
 
-/// The value of a counter by name; names were checked when the file was read.
+/// Returns the value of a counter, or 0 if the name is unknown. Names are validated when the scenario is loaded.
 #[must_use]
 pub(super) fn value(simulation: &Simulation, name: &str) -> u64 {
     COUNTERS.iter().find(|counter| counter.name == name).map_or(0, |counter| (counter.read)(simulation))

@@ -1,4 +1,4 @@
-//! Waiting for something to be so: conditions of steps, and nodes that must come to agree.
+//! Evaluation of step conditions, and the replication deadlines set by `check` and `write` steps.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,7 @@ use crate::scenario::simulated::counters;
 use crate::scenario::simulated::simulation::Simulation;
 use crate::scenario::verdict::Violation;
 
-/// Nodes that must come to hold what was acknowledged at them when a step asked, or to show what it wrote.
+/// A deadline by which `nodes` must store `entries` and show `alerts`.
 #[derive(Debug)]
 pub(super) struct Deadline {
     nodes: Vec<usize>,
@@ -23,7 +23,7 @@ pub(super) struct Deadline {
 }
 
 impl Simulation {
-    /// Whether a condition holds.
+    /// Returns whether `condition` holds.
     pub(super) fn condition_holds(&self, condition: &Condition) -> bool {
         let value = match &condition.node {
             Some(name) => {
@@ -35,14 +35,14 @@ impl Simulation {
         condition.comparison.holds(&value)
     }
 
-    /// These nodes must hold, in time, whatever was acknowledged at any of them by now.
+    /// Sets a deadline by which each of `nodes` must store every entry that any of them has acknowledged so far.
     pub(super) fn expect_convergence(&mut self, nodes: &[usize], within: Span) {
         let running = nodes.iter().filter(|node| self.is_started(**node));
         let entries = running.flat_map(|node| self.world.nodes[*node].acknowledged.iter().copied()).collect();
         self.add_deadline(nodes, (entries, Vec::new()), within);
     }
 
-    /// These alerts must be shown, in time, wherever a member's node runs now.
+    /// Sets a deadline by which `alerts` must be visible on every member node that is running now.
     pub(super) fn expect_visible(&mut self, alerts: Vec<RecordId>, within: Span) {
         let members: Vec<usize> = (0..self.names.len()).filter(|node| self.members[*node]).collect();
         self.add_deadline(&members, (BTreeSet::new(), alerts), within);
@@ -55,7 +55,7 @@ impl Simulation {
         self.schedule_poll();
     }
 
-    /// Ends agreements that are reached, or too late.
+    /// Removes the deadlines that are met, and records a convergence violation (L2) for each one that has expired.
     pub(super) fn check_deadlines(&mut self) {
         let now = self.world.now_ms();
         for deadline in std::mem::take(&mut self.deadlines) {
@@ -76,7 +76,7 @@ impl Simulation {
         }
     }
 
-    /// What keeps nodes from agreeing: nodes that went down since are not waited for.
+    /// Describes the first entry or alert that a node is missing. Nodes that have gone down since are ignored.
     fn missing(&self, deadline: &Deadline) -> Option<String> {
         for &node in deadline.nodes.iter().filter(|node| self.is_started(**node)) {
             let disk = self.world.nodes[node].disk.durable();
@@ -93,7 +93,7 @@ impl Simulation {
         None
     }
 
-    /// Names of nodes, for people.
+    /// Formats the names of `nodes` as a comma-separated list.
     pub(super) fn list(&self, nodes: &[usize]) -> String {
         nodes.iter().map(|node| self.names[*node].as_str()).collect::<Vec<_>>().join(", ")
     }

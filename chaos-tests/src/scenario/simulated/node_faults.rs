@@ -1,5 +1,4 @@
-//! Nodes that are unwell or unwilling: bad disks, copies that run beside their original, hostile members; and bundles
-//! that people carry.
+//! Simulated node faults (faulty disks, clones and Byzantine behaviour) and offline bundle transfer.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,21 +14,21 @@ use crate::scenario::simulated::simulation::Simulation;
 use crate::sim::disk::{Image, Keep};
 use crate::sim::hostile::Act;
 
-/// Entries that are read of a bundle at once.
+/// Number of bundle entries passed to a node at once.
 const IMPORT_BATCH_ENTRIES: usize = 256;
 
-/// What a step makes a hostile member do.
+/// A Byzantine act that a step has activated on a node.
 #[derive(Debug)]
 pub(super) struct ActiveAct {
     fault_id: FaultId,
     node: usize,
     act: Act,
-    /// The member was able to do it, and that was counted.
+    /// Whether the act has been added to the `hostile_acts` counter.
     is_counted: bool,
 }
 
 impl Simulation {
-    /// A disk becomes a bad one.
+    /// Starts a disk fault on `node`.
     pub(super) fn start_disk_fault(
         &mut self,
         node: usize,
@@ -49,7 +48,7 @@ impl Simulation {
         }
     }
 
-    /// A disk is a good one again.
+    /// Ends a disk fault on `node`.
     pub(super) fn end_disk_fault(&mut self, node: usize, fault: DiskFault) {
         match fault {
             DiskFault::Eio => self.world.fail_writes(node, 0),
@@ -59,9 +58,9 @@ impl Simulation {
         }
     }
 
-    /// A copy of a node runs beside it, with the same key.
+    /// Starts a clone of `node` that runs concurrently with the same key.
     pub(super) fn start_clone(&mut self, fault_id: FaultId, node: usize) {
-        // A copy of a copy shows nothing new.
+        // Cloning a clone would not test anything new.
         if !self.members[node] || self.clones.iter().any(|(_, clone, _)| *clone == node) {
             return;
         }
@@ -74,7 +73,7 @@ impl Simulation {
         self.clones.push((fault_id, clone, node));
     }
 
-    /// Copies that a step started stop, and do not come back.
+    /// Permanently stops the clones that step `fault_id` started.
     pub(super) fn stop_clones(&mut self, fault_id: FaultId) {
         let own: Vec<usize> =
             self.clones.iter().filter(|(other, _, _)| *other == fault_id).map(|(_, clone, _)| *clone).collect();
@@ -84,7 +83,7 @@ impl Simulation {
         }
     }
 
-    /// Writes what nodes hold to a file.
+    /// Saves the durable contents of the first of `nodes` as the bundle `name`.
     pub(super) fn export_bundle(&mut self, nodes: &[usize], name: &Option<Label>) {
         if let Some(node) = nodes.first() {
             let image = self.world.nodes[*node].disk.durable().clone();
@@ -92,7 +91,7 @@ impl Simulation {
         }
     }
 
-    /// Reads the file of a bundle at a node.
+    /// Imports the bundle `name` on `node`, `times` times.
     pub(super) fn import(&mut self, node: usize, name: &Option<Label>, damage: Option<Damage>, times: u64) {
         let Some(image) = self.bundles.get(name).cloned() else {
             return self.log("import skipped: the bundle does not exist yet");
@@ -109,7 +108,7 @@ impl Simulation {
         }
     }
 
-    /// Gives a node what is in a bundle, and notes what of it the node has neither held nor read before.
+    /// Passes the entries of a bundle to `node`, and adds the hashes of those that it has not stored to `read`.
     fn read_bundle(&mut self, node: usize, image: &Image, is_complete: bool, read: &mut BTreeSet<EntryHash>) {
         let stored = image.entries.values().chain(image.strays.values());
         let mut entries: Vec<Arc<CheckedEntry>> = stored.cloned().collect();
@@ -118,7 +117,7 @@ impl Simulation {
         }
         for part in entries.chunks(IMPORT_BATCH_ENTRIES) {
             let Some(replica) = self.world.nodes[node].replica() else { return };
-            // A log that the reader does not believe is left out.
+            // Skip logs that the importing node does not trust.
             let descriptors = image.logs.values().map(|row| row.descriptor.clone());
             let logs: Vec<_> = descriptors.filter_map(|known| replica.trust().check_log(known).ok()).collect();
             let known = |entry: &&Arc<CheckedEntry>| logs.iter().any(|log| log.id == entry.header().log);
@@ -132,15 +131,16 @@ impl Simulation {
         }
     }
 
-    /// A member turns hostile.
+    /// Activates a Byzantine act on `node`.
     pub(super) fn start_act(&mut self, fault_id: FaultId, node: usize, act: Act) {
         self.acts.push(ActiveAct { fault_id, node, act, is_counted: false });
         self.apply_acts(node);
         self.count_acts(node);
     }
 
-    /// Counts what a member was told to do as soon as it can: one that is down, or that lost its key and its links,
-    /// does nothing.
+    /// Counts the node's uncounted acts once it can perform them.
+    ///
+    /// A node that is down, or that has lost both its membership and its links, cannot act.
     pub(super) fn count_acts(&mut self, node: usize) {
         let is_linked = |peer: usize| self.world.is_up(node, peer) || self.world.is_up(peer, node);
         if !self.is_started(node) || !(self.members[node] || (0..self.names.len()).any(is_linked)) {
@@ -153,7 +153,7 @@ impl Simulation {
         self.count("hostile_acts", count);
     }
 
-    /// What a step made a member do ends; it is not believed to be honest again.
+    /// Ends the acts of step `fault_id`. The node still counts as Byzantine afterwards.
     pub(super) fn stop_act(&mut self, fault_id: FaultId, node: usize) {
         self.acts.retain(|active| active.fault_id != fault_id);
         self.apply_acts(node);

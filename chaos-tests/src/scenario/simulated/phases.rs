@@ -1,5 +1,9 @@
-//! The phases of a run: faults while people work (safety), then only a linked core is healed and must agree
-//! (liveness), then everybody is and must; then what the healthy mesh sends is counted, see `calm`.
+//! The phases of a simulated run.
+//!
+//! 1. Safety: faults are injected while the workload runs.
+//! 2. Liveness: only a connected core is healed, and it must converge.
+//! 3. All honest members are healed and must converge.
+//! 4. The traffic of the healthy mesh is measured; see the `steady_state` module.
 
 use std::collections::BTreeMap;
 
@@ -13,30 +17,30 @@ use crate::scenario::verdict::Violation;
 use crate::sim::checks;
 use crate::sim::rng::SimRng;
 
-/// Time between looks whether a mesh agrees: times are told rounded up to it.
+/// Interval between convergence checks. Reported times are rounded up to it.
 const POLL_INTERVAL_MS: u64 = 20;
-/// Time for all to agree in the end, at least.
+/// Minimum timeout for the final convergence of all nodes.
 const FINAL_SETTLE_MS_MIN: u64 = 30_000;
 
-/// Times that a run took to agree.
+/// The results of the phases that follow the faults.
 #[derive(Clone, Debug, Default)]
 pub struct Convergence {
-    /// Names of the core.
+    /// Names of the nodes in the core.
     pub core: Vec<String>,
-    /// Names of nodes that stayed broken.
+    /// Names of the nodes that stayed faulty.
     pub broken: Vec<String>,
-    /// Names of all others, by why they were neither.
+    /// Names of all other nodes, grouped by the reason for their exclusion.
     pub outside: BTreeMap<String, Vec<String>>,
-    /// The core, from the heal on.
+    /// Time from the heal of the core until it converged; `None` if it did not.
     pub core_time: Option<Span>,
-    /// Everybody, from the last heal on.
+    /// Time from the final heal until all nodes converged; `None` if they did not.
     pub all_time: Option<Span>,
-    /// What the healthy mesh sent afterwards; else why that could not be judged.
+    /// Traffic of the healthy mesh, or the reason that it could not be measured.
     pub traffic: Option<Result<Traffic, &'static str>>,
 }
 
 impl Simulation {
-    /// Plays the whole run.
+    /// Runs all phases.
     pub fn run_phases(&mut self, plan: &Plan) -> Convergence {
         self.start_workload();
         self.run_until(self.scenario.duration.ms());
@@ -52,14 +56,15 @@ impl Simulation {
         convergence
     }
 
-    /// A check that has more time than the run is judged all the same.
+    /// Keeps running until all pending deadlines are resolved, including those beyond the scenario's duration.
     fn await_deadlines(&mut self) {
         while !self.deadlines.is_empty() {
             self.run_until(self.world.now_ms() + POLL_INTERVAL_MS);
         }
     }
 
-    /// What must bite is counted until here: cuts, kills and starts of the later phases are the harness's own.
+    /// Captures the `must_bite` counters now, because the faults of later phases come from the harness, not from the
+    /// scenario.
     fn capture_step_counters(&mut self) {
         let names: Vec<String> = self.scenario.must_bite.iter().map(|(name, _)| name.clone()).collect();
         let count = |name: String| {
@@ -74,7 +79,8 @@ impl Simulation {
         self.world.violations.extend(found);
     }
 
-    /// Only a linked core is healed; the rest stays as broken as it is, or becomes broken now.
+    /// Runs the liveness phase: heals a connected core, isolates the other honest nodes, and waits for the core to
+    /// converge.
     fn liveness(&mut self, plan: &Plan, convergence: &mut Convergence) {
         self.tasks.clear();
         self.drifting.clear();
@@ -117,7 +123,7 @@ impl Simulation {
         convergence.core_time = self.await_convergence(&core, began, self.scenario.settle.ms(), "the healed core");
     }
 
-    /// Everybody is healed.
+    /// Heals all honest members and waits for them to converge.
     fn heal_all(&mut self, convergence: &mut Convergence) {
         if convergence.core_time.is_none() {
             return;
@@ -129,14 +135,14 @@ impl Simulation {
         let began = self.world.now_ms();
         let settle = self.scenario.settle.ms().max(FINAL_SETTLE_MS_MIN);
         convergence.all_time = self.await_convergence(&all, began, settle, "the fully healed mesh");
-        // What a hostile member acknowledged to itself binds nobody.
+        // Durability does not cover writes that a Byzantine member acknowledged.
         if convergence.all_time.is_some() && self.world.hostile_logs().is_empty() {
             let missing = checks::s1_acknowledged::everywhere(&self.world);
             self.world.violations.extend(missing);
         }
     }
 
-    /// Waits until nodes hold the same.
+    /// Runs until `nodes` converge, and returns the time since `began`. Records a violation of L2 after `settle_ms`.
     pub(super) fn await_convergence(
         &mut self,
         nodes: &[usize],
@@ -157,13 +163,14 @@ impl Simulation {
                 self.violations.push(Violation::new("L2", now, message.trim_end().to_owned()));
                 return None;
             }
-            // The last look is at the limit itself.
+            // Make the last check exactly at the deadline.
             self.run_until((now + POLL_INTERVAL_MS).min(began + settle_ms));
         }
     }
 
-    /// Whether nodes hold the same and nobody waits for an answer. Of the logs of members that turned hostile only
-    /// what honest nodes agree on can be asked for.
+    /// Returns whether `nodes` store the same entries and have no pending writes.
+    ///
+    /// The logs of Byzantine members are excluded from the comparison.
     #[must_use]
     pub fn have_converged(&self, nodes: &[usize]) -> bool {
         let hostile = self.world.hostile_logs();
@@ -179,7 +186,7 @@ impl Simulation {
         is_idle && stored.all(|(is_idle, other)| is_idle && other == first)
     }
 
-    /// Whether a node may do anything.
+    /// Returns whether `node` is Byzantine or is allowed to become so.
     #[must_use]
     pub fn is_hostile(&self, node: usize) -> bool {
         self.scenario.mesh.byzantine.contains(&self.names[node]) || !self.world.is_honest(node)

@@ -1,4 +1,4 @@
-//! A world made from a scenario.
+//! Construction of a simulated world from a scenario.
 
 use vatra_model::charter::MemberRole;
 use vatra_replica::Cost;
@@ -13,24 +13,24 @@ use crate::sim::disk::{Disk, Keep};
 use crate::sim::network::{Burst, MTU_MIN};
 use crate::sim::{Federation, Setup, Shape, World};
 
-/// A world and who is who in it.
+/// A new world and the roles of its nodes.
 pub(super) struct InitialState {
-    /// The world.
+    /// The simulated world.
     pub world: World,
-    /// Names of nodes, by index.
+    /// Node names, by index.
     pub names: Vec<String>,
-    /// Those that may write.
+    /// Whether each node may write.
     pub writers: Vec<bool>,
-    /// Those that are of the federation now.
+    /// Whether each node is currently a member.
     pub members: Vec<bool>,
 }
 
-/// The world of a scenario at its beginning. Everybody runs, but for those that join later.
+/// Builds the initial world of a scenario. All nodes are running except those that join later.
 #[must_use]
 pub(super) fn build_world(scenario: &Scenario, plan: &Plan, seed: u64) -> InitialState {
     let joiners = plan.nodes_of("join");
     let all_names = || scenario.node_names().map(str::to_owned);
-    // The charter's founders come first.
+    // The founders of the charter take the lowest indices.
     let names: Vec<String> = all_names()
         .filter(|name| !joiners.contains(name))
         .chain(all_names().filter(|name| joiners.contains(name)))
@@ -47,7 +47,7 @@ pub(super) fn build_world(scenario: &Scenario, plan: &Plan, seed: u64) -> Initia
         });
     }
     let mut sites = federation.sites().to_vec();
-    // Who is in no charter yet cannot start with it; its node starts with the one that names it when it joins.
+    // A node cannot start with a charter that does not list it. Later joiners get the real charter when they join.
     let full = Federation::new("simulated", seed, names.len());
     for (index, site) in sites.iter_mut().enumerate() {
         let charter = if index < founders { federation.charter() } else { full.charter() };
@@ -74,7 +74,7 @@ pub(super) fn build_world(scenario: &Scenario, plan: &Plan, seed: u64) -> Initia
             world.nodes[node].disk = Disk::default();
         }
     }
-    // How the cast was made is nothing that a node recovers from.
+    // The crashes above are part of the setup, so reset the recovery checks (L4).
     for (node, recovery) in world.monitor.recoveries.iter_mut().enumerate() {
         *recovery = Recovery::initial(world.nodes[node].core.is_some());
     }
@@ -98,7 +98,7 @@ impl Network for World {
     }
 }
 
-/// A shape as the simulator knows it.
+/// Converts a scenario's network conditions to the simulator's representation.
 #[must_use]
 pub(super) fn shape_of(line: LineChange) -> Shape {
     let defaults = Shape::NEAR;
@@ -116,7 +116,7 @@ pub(super) fn shape_of(line: LineChange) -> Shape {
         burst,
         reorder_permille: permille(line.reorder),
         corrupt_permille: permille(line.corrupt),
-        // Damage that the cipher would catch: now and then the decoder must.
+        // Encryption would normally catch corruption. Let a tenth of it reach the decoder, to test that as well.
         corrupt_deep_permille: permille(line.corrupt).div_ceil(10),
         rate: match line.rate {
             Some(Rate::Limited(rate)) => Some((rate.0 / 8).max(1)),

@@ -1,4 +1,4 @@
-//! One run under way: the world, what is broken in it, and what happens next.
+//! The state of a simulated run: the world, the active faults and the queue of scheduled tasks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,80 +18,80 @@ use crate::scenario::verdict::Violation;
 use crate::sim::World;
 use crate::sim::disk::{Backup, Image};
 
-/// Time between looks at what steps wait for.
+/// Interval at which step conditions and deadlines are checked.
 const POLL_INTERVAL_MS: u64 = 50;
 
-/// A run under way.
+/// A scenario run in the simulator.
 pub struct Simulation {
-    /// What is played.
+    /// The scenario being run.
     pub scenario: Scenario,
-    /// The world.
+    /// The simulated world.
     pub world: World,
-    /// Names of nodes, by index.
+    /// Node names, by index.
     pub names: Vec<String>,
-    /// Those that may write.
+    /// Whether each node may write.
     pub writers: Vec<bool>,
-    /// Those that are of the federation now.
+    /// Whether each node is currently a member.
     pub members: Vec<bool>,
-    /// Cut and bent lines.
+    /// Active cuts and changes of network conditions.
     pub network_faults: NetworkFaults,
-    /// What is counted here and not in the world.
+    /// Counters maintained by the scenario runner rather than by the world.
     pub counted: BTreeMap<&'static str, u64>,
-    /// What had to bite, as it was counted when the steps were over.
+    /// Values of the `must_bite` counters at the end of the safety phase.
     pub(super) step_counters: BTreeMap<String, u64>,
-    /// What was broken in the run's own eyes.
+    /// Violations detected by the scenario runner rather than by the world.
     pub violations: Vec<Violation>,
-    /// What happened, for people.
+    /// Human-readable log of the run.
     pub timeline: Vec<String>,
     pub(super) bands: Vec<StepInterval>,
-    /// Copies of stores, by node and label.
+    /// Snapshots and backups of stores, by node and label.
     pub backups: BTreeMap<(usize, Option<Label>), Backup>,
-    /// What people do.
+    /// State of the workload.
     pub work: WorkloadState,
-    /// Bundles by label.
+    /// Exported bundles, by label.
     pub(super) bundles: BTreeMap<Option<Label>, Image>,
-    /// Copies of nodes that run beside them: step, copy, original.
+    /// Clones, each as the step that started it, its index and the index of its original.
     pub(super) clones: Vec<(FaultId, usize, usize)>,
-    /// What hostile members do.
+    /// Active Byzantine acts.
     pub(super) acts: Vec<ActiveAct>,
     pub(super) tasks: BTreeMap<(u64, u64), Task>,
     pub(super) active_steps: BTreeMap<FaultId, Occurrence>,
     pub(super) deadlines: Vec<Deadline>,
-    /// Offsets of clocks before steps changed them.
+    /// Clock skews from before each `clock` step, to restore when it ends.
     pub(super) clocks: BTreeMap<FaultId, Vec<(usize, i64)>>,
     pub(super) drifting: BTreeSet<FaultId>,
     conditional: Vec<(Condition, Occurrence)>,
     next: u64,
 }
 
-/// Something to do at a time.
+/// A task scheduled for a point in simulated time.
 #[derive(Debug)]
 pub(super) enum Task {
-    /// A step begins.
+    /// Starts a step.
     Begin(Box<Occurrence>),
-    /// A step ends.
+    /// Ends a step.
     End(FaultId),
-    /// A step that is under way cuts lines, or lets them work again.
+    /// Cuts or restores links on behalf of an active step.
     Switch(FaultId, Switch),
-    /// Somebody does what a trace says.
+    /// Replays an event of the trace.
     Replay(trace::Event),
-    /// A node starts again, unless something else happened to it since.
+    /// Restarts a node, unless it has been started since this task was scheduled.
     Restart { node: usize, run: u64 },
-    /// A clock drifts on: microseconds each second.
+    /// Applies one second of clock drift; `gain_us` is the drift per second.
     Drift { fault_id: FaultId, node: usize, gain_us: i64, remainder_us: i64 },
-    /// Somebody writes.
+    /// Performs the next write of the workload.
     Write,
-    /// Somebody looks whether writes were answered.
+    /// Checks which pending writes have completed.
     PollWrites,
-    /// Conditions and agreements are looked at.
+    /// Checks step conditions and deadlines.
     Poll,
 }
 
-/// Lines of the timeline that are kept.
+/// Maximum number of lines in the timeline.
 const TIMELINE_MAX: usize = 2_000;
 
 impl Simulation {
-    /// A run at its beginning.
+    /// Creates the initial state of a run and schedules the steps of `plan`.
     #[must_use]
     pub fn new(scenario: &Scenario, plan: Plan, seed: u64) -> Simulation {
         let InitialState { world, names, writers, members } = build_world(scenario, &plan, seed);
@@ -129,24 +129,24 @@ impl Simulation {
         simulation
     }
 
-    /// Does something at a time.
+    /// Schedules `task` for the simulated time `at_ms`.
     pub(super) fn schedule(&mut self, at_ms: u64, task: Task) {
         self.next += 1;
         self.tasks.insert((at_ms, self.next), task);
     }
 
-    /// A number that no other step has.
+    /// Allocates a unique ID for a step.
     pub(super) fn next_fault_id(&mut self) -> FaultId {
         self.next += 1;
         self.next
     }
 
-    /// Counts something.
+    /// Adds `more` to the counter `name`.
     pub fn count(&mut self, name: &'static str, more: u64) {
         *self.counted.entry(name).or_insert(0) += more;
     }
 
-    /// Writes a line of the timeline.
+    /// Appends a line to the timeline, unless it is full.
     pub fn log(&mut self, message: &str) {
         if self.timeline.len() < TIMELINE_MAX {
             let at = Span(self.world.now_ms() * 1_000).seconds();
@@ -154,19 +154,19 @@ impl Simulation {
         }
     }
 
-    /// The index of a name; names were checked when the file was read.
+    /// Returns the index of the node `name`. Names are validated when the scenario is loaded.
     #[must_use]
     pub fn index(&self, name: &str) -> Option<usize> {
         self.names.iter().position(|other| other == name)
     }
 
-    /// Whether a node runs, frozen or not.
+    /// Returns whether the node has a process, even a suspended one.
     #[must_use]
     pub fn is_started(&self, node: usize) -> bool {
         self.world.nodes[node].core.is_some()
     }
 
-    /// Lets time pass and does what is to be done in it.
+    /// Advances simulated time to `end_ms` and executes the tasks that become due.
     pub fn run_until(&mut self, end_ms: u64) {
         while let Some((&(at, number), _)) = self.tasks.first_key_value() {
             if at > end_ms {
@@ -202,7 +202,7 @@ impl Simulation {
         }
     }
 
-    /// Begins what waited for something that is so now.
+    /// Starts the conditional steps whose conditions now hold, and checks the pending deadlines.
     fn poll(&mut self) {
         let (ready, waiting): (Vec<_>, Vec<_>) = std::mem::take(&mut self.conditional)
             .into_iter()
@@ -219,7 +219,7 @@ impl Simulation {
         }
     }
 
-    /// Looks soon at what steps wait for.
+    /// Schedules a poll, unless one is already scheduled.
     pub(super) fn schedule_poll(&mut self) {
         if !self.tasks.values().any(|task| matches!(task, Task::Poll)) {
             let at = self.world.now_ms() + POLL_INTERVAL_MS;

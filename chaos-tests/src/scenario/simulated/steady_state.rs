@@ -1,5 +1,4 @@
-//! The last phase: everybody is healed and agrees, and people write a little more. What the mesh sends now is what it
-//! costs in health (R4).
+//! The last phase of a run: measures the traffic of the healed, converged mesh under a light load (R4).
 
 use serde::{Deserialize, Serialize};
 
@@ -7,40 +6,41 @@ use crate::scenario::simulated::phases::Convergence;
 use crate::scenario::simulated::simulation::Simulation;
 use crate::sim::checks::r4_traffic::{self, Amplification};
 
-/// A mesh is at rest when no entry came to anybody for so long: what lies beyond a gap is held back for 15 s.
+/// Time without entry traffic after which the mesh counts as quiescent. Entries beyond a gap are delayed by 15 s.
 const QUIESCENCE_MS: u64 = 20_000;
-/// The same where links are metered: who is linked with whom is told over each of them every 30 s only, and until all
-/// know it two nodes may push the same entry to a third.
+/// Quiescence period with metered links. They carry topology updates only every 30 s, and until those have spread, two
+/// nodes may push the same entry to a third.
 const QUIESCENCE_METERED_MS: u64 = 120_000;
-/// Time until it is at rest, at most.
+/// Maximum time for the mesh to become quiescent.
 const QUIESCENCE_WAIT_MS_MAX: u64 = 300_000;
-/// Time for what is still under way to arrive.
+/// Time allowed for in-flight frames to arrive.
 const DRAIN_MS: u64 = 5_000;
-/// Alerts that are written.
+/// Number of alerts written during the measurement.
 const WRITES: usize = 24;
-/// Time between two of them.
+/// Interval between those writes.
 const PAUSE_MS: u64 = 250;
-/// Time for all to hold what was written, at least.
+/// Minimum timeout for convergence after those writes.
 const SETTLE_MS_MIN: u64 = 30_000;
-/// Time until metered links are idle: what they tell is collected for half of this.
+/// Time for metered links to become idle. Their messages are batched for half of this period.
 const METERED_DRAIN_MS: u64 = 60_000;
-/// Time for which idle metered links are watched: four times what a node takes between two beacons over them.
+/// Duration of the idle measurement: four beacon intervals of a metered link.
 const IDLE_MS: u64 = 120_000;
 
-/// What a healthy mesh sends.
+/// The traffic of a healthy mesh.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Traffic {
-    /// While people write.
+    /// Replication overhead under load.
     pub spread: Amplification,
-    /// Bits a second on the busiest metered link while nobody does; `None` without such links.
+    /// Bits per second on the busiest metered link while the mesh is idle; `None` without metered links.
     pub idle_metered_bits: Option<f64>,
 }
 
 impl Simulation {
-    /// Measures what the mesh sends, or says why that would show nothing.
+    /// Measures the traffic of the healthy mesh and records violations of R4.
     ///
     /// # Errors
-    /// The run cannot be judged; the text says why.
+    ///
+    /// Returns the reason if this run does not allow a meaningful measurement.
     pub(super) fn measure_traffic(&mut self, convergence: &Convergence) -> Result<Traffic, &'static str> {
         if convergence.all_time.is_none() {
             return Err("the mesh did not converge");
@@ -79,7 +79,7 @@ impl Simulation {
         Ok(Traffic { spread, idle_metered_bits })
     }
 
-    /// Waits until no entries travel any more.
+    /// Runs until entry traffic has stopped. Returns `false` on timeout.
     fn await_quiescence(&mut self) -> bool {
         let began = self.world.now_ms();
         let is_metered = !r4_traffic::metered(&self.world).is_empty();
@@ -97,7 +97,7 @@ impl Simulation {
         true
     }
 
-    /// Watches metered links while nobody writes.
+    /// Measures the idle traffic of metered links, and returns the highest rate in bits per second.
     fn measure_idle(&mut self) -> Option<f64> {
         if r4_traffic::metered(&self.world).is_empty() {
             return None;

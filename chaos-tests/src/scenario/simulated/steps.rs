@@ -1,4 +1,4 @@
-//! What each verb does to the world.
+//! Implementation of the step verbs in the simulated world.
 
 use crate::scenario::format::quantity::{Between, Offset, Span};
 use crate::scenario::format::selector::{Label, Links};
@@ -12,7 +12,7 @@ use crate::sim::disk::Keep;
 use crate::sim::rng::SimRng;
 
 impl Simulation {
-    /// A step begins.
+    /// Starts an occurrence of a step, and schedules its end if it has a duration.
     pub(super) fn begin(&mut self, occurrence: Occurrence) {
         let fault_id = self.next_fault_id();
         self.log(&occurrence.brief());
@@ -33,7 +33,7 @@ impl Simulation {
         }
     }
 
-    /// Every other verb that the simulator knows; `able.rs` refuses the others when a file is read.
+    /// Performs an action that does not cut links. The `support` module has already rejected unsupported verbs.
     fn perform(&mut self, fault_id: FaultId, action: &Action) {
         let nodes = self.nodes_of(action);
         match action {
@@ -52,7 +52,7 @@ impl Simulation {
         }
     }
 
-    /// Verbs that leave nothing to undo.
+    /// Performs an instantaneous action, which leaves nothing to undo.
     fn perform_instant(&mut self, nodes: &[usize], action: &Action) {
         match action {
             Action::Kill { restart_after, .. } => self.take_down(nodes, *restart_after, |simulation, node| {
@@ -114,7 +114,7 @@ impl Simulation {
         }
     }
 
-    /// A step ends: what it did is undone.
+    /// Ends step `fault_id` and undoes its effects.
     pub(super) fn end(&mut self, fault_id: FaultId) {
         let Some(occurrence) = self.active_steps.remove(&fault_id) else { return };
         self.log(&format!("end of {}", occurrence.action.brief()));
@@ -138,7 +138,7 @@ impl Simulation {
         }
     }
 
-    /// Indices of the nodes that a step is about; everybody, if it names none.
+    /// Returns the indices of the nodes that `action` selects, or of all nodes if it has no selector.
     fn nodes_of(&self, action: &Action) -> Vec<usize> {
         match action.nodes() {
             Some(nodes) => nodes.names().iter().filter_map(|name| self.index(name)).collect(),
@@ -146,7 +146,7 @@ impl Simulation {
         }
     }
 
-    /// Chance of one step, apart from all others.
+    /// Returns a random generator for `action` that is independent of all other steps.
     pub(super) fn step_rng(&self, action: &Action) -> SimRng {
         SimRng::new(self.world.setup.seed, &format!("{} at {}", action.brief(), self.world.now_ms()))
     }
@@ -156,7 +156,7 @@ impl Simulation {
         self.count("cuts", count);
     }
 
-    /// Takes running nodes down, and starts them again when the step says so.
+    /// Calls `down` on each running node of `nodes`, and schedules a restart if `restart_after` is set.
     fn take_down(
         &mut self,
         nodes: &[usize],
@@ -175,7 +175,7 @@ impl Simulation {
         }
     }
 
-    /// Starts a node that is down and of the federation.
+    /// Starts `node` if it is down and is a member.
     pub(super) fn start(&mut self, node: usize) {
         if !self.is_started(node) && self.members[node] {
             self.count("restarts", 1);
@@ -187,7 +187,7 @@ impl Simulation {
 
     fn restore(&mut self, nodes: &[usize], name: &Option<Label>, restart_after: Option<Between<Span>>) {
         for &node in nodes {
-            // Without a copy from before there is nothing to put back.
+            // There is nothing to restore without an earlier snapshot or backup.
             let Some(image) = self.backups.get(&(node, name.clone())).cloned() else {
                 self.log(&format!("restore skipped: {} has no snapshot or backup", self.names[node]));
                 continue;
@@ -216,12 +216,12 @@ impl Simulation {
                 self.drift(fault_id, node, gain_us, 0);
             }
             let is_skewed = gain_us != 0 || self.world.nodes[node].skew_ms != skew_before;
-            // Nobody reads the clock of who is out of the federation for good.
+            // The clock of a stopped non-member is never read, so changing it has no effect.
             self.count("clock_changes", u64::from(is_skewed && (self.members[node] || self.is_started(node))));
         }
     }
 
-    /// A drifting clock gains its share of a second.
+    /// Applies one second of drift to a clock, carrying the sub-millisecond remainder, and schedules the next second.
     pub(super) fn drift(&mut self, fault_id: FaultId, node: usize, gain_us: i64, remainder_us: i64) {
         if !self.drifting.contains(&fault_id) {
             return;
@@ -232,7 +232,7 @@ impl Simulation {
         self.schedule(at, Task::Drift { fault_id, node, gain_us, remainder_us: remainder_us % 1_000 });
     }
 
-    /// Undoes what is broken: lines, clocks, disks, and starts what is down.
+    /// Performs a `heal` step: heals only `link` if it is given, and otherwise `nodes` and their links.
     fn heal(&mut self, link: Option<&Links>, is_all: bool, nodes: &[usize]) {
         if let Some(links) = link {
             self.network_faults.clear(&mut self.world, |from, to| links.matches(&self.names[from], &self.names[to]));
@@ -242,7 +242,7 @@ impl Simulation {
         self.repair(nodes, |from, to| is_all || nodes.contains(&from) || nodes.contains(&to));
     }
 
-    /// Heals lines that are meant, and disks and clocks of nodes, and starts them.
+    /// Heals the directions selected by `is_selected` and the disks and clocks of `nodes`, and starts those nodes.
     pub(super) fn repair(&mut self, nodes: &[usize], is_selected: impl FnMut(usize, usize) -> bool) {
         self.network_faults.clear(&mut self.world, is_selected);
         self.network_faults.reshape(&mut self.world, &self.scenario, &self.names);

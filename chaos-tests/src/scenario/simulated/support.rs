@@ -1,4 +1,4 @@
-//! What of a scenario the simulator can do: everything else is refused before a run begins.
+//! Checks that the simulator supports a scenario. Unsupported features are rejected before the run starts.
 
 use vatra_model::schema::BODY_BYTES_MAX;
 
@@ -11,17 +11,17 @@ use crate::scenario::format::verbs::Action;
 use crate::scenario::format::{Backend, Scenario};
 use crate::scenario::simulated::counters::{COUNTERS, NODE_COUNTERS};
 
-/// Backends that run processes.
+/// Backends that run real processes.
 pub const PROCESS_BACKENDS: &[&str] = &["netns"];
 
-/// A verb that the simulator refuses, or one word of it.
+/// A verb, or one argument value of a verb, that the simulator does not support.
 #[derive(Clone, Copy, Debug)]
 pub struct Unsupported {
-    /// The verb.
+    /// Name of the verb.
     pub verb: &'static str,
-    /// The key and its value, if only these are refused.
+    /// The unsupported key and value, or `None` if the whole verb is unsupported.
     pub only: Option<(&'static str, &'static str)>,
-    /// Why, in words.
+    /// Explanation for the user.
     pub reason: &'static str,
 }
 
@@ -29,7 +29,7 @@ const fn unsupported(verb: &'static str, reason: &'static str) -> Unsupported {
     Unsupported { verb, only: None, reason }
 }
 
-/// Everything of the verbs that the simulator refuses; processes can do it.
+/// The verbs and argument values that only the process backends support.
 pub const UNSUPPORTED: &[Unsupported] = &[
     unsupported("cpu", "simulated nodes are not processes"),
     unsupported("memory", "simulated nodes are not processes"),
@@ -44,7 +44,7 @@ pub const UNSUPPORTED: &[Unsupported] = &[
 ];
 
 impl Unsupported {
-    /// Whether a step asks for it.
+    /// Returns whether `action` uses this unsupported feature.
     fn matches(&self, action: &Action) -> bool {
         let only = self.only.map(|(key, word)| format!("{key}={word}"));
         action.row().name == self.verb && only.is_none_or(|only| action.brief().split(' ').any(|part| part == only))
@@ -57,10 +57,11 @@ fn unsupported_error(key: &str, feature: &str, backends: &[&str]) -> FileError {
     FileError::at(key, format!("the sim backend does not support {feature}{hint}"))
 }
 
-/// Whether the simulator can run a scenario.
+/// Checks that the simulator can run `scenario`.
 ///
 /// # Errors
-/// The first thing that it cannot do, with the backends that can.
+///
+/// Returns the first unsupported feature, with the backends that support it.
 pub fn check(scenario: &Scenario) -> Result<(), FileError> {
     if !scenario.backends.contains(&Backend::Sim) {
         let message = "the list does not include \"sim\"";
@@ -104,9 +105,9 @@ fn check_workload(scenario: &Scenario) -> Result<(), FileError> {
     check_size("workload.size", size.high)
 }
 
-/// Whether an alert may have so much text.
+/// Checks that an alert text of size `text` fits in a change.
 fn check_size(key: &str, text: Bytes) -> Result<(), FileError> {
-    // Room for everything else in a change.
+    // Reserve space for the other fields of the change.
     let max_bytes = BODY_BYTES_MAX as u64 - 4_096;
     if text.0 > max_bytes {
         Err(unsupported_error(key, &format!("alerts larger than {max_bytes}B"), &[]))
@@ -115,7 +116,7 @@ fn check_size(key: &str, text: Bytes) -> Result<(), FileError> {
     }
 }
 
-/// Whether a step takes all full members out of the federation at once.
+/// Returns whether `action` removes all full members from the federation at once.
 fn removes_all_members(scenario: &Scenario, action: &Action) -> bool {
     let Action::Leave { node } = action else { return false };
     scenario.mesh.nodes.iter().all(|name| match node {
@@ -126,7 +127,7 @@ fn removes_all_members(scenario: &Scenario, action: &Action) -> bool {
     })
 }
 
-/// Whether the simulator can do a step: the other side of `Stage::perform`.
+/// Checks that the simulator supports `action`. Must stay consistent with `Simulation::perform`.
 fn check_action(key: &str, action: &Action) -> Result<(), FileError> {
     if action.nodes() == Some(Nodes::Leader) {
         return Err(unsupported_error(key, "\"leader\": the mesh has no leader", &[]));
@@ -144,7 +145,7 @@ fn check_action(key: &str, action: &Action) -> Result<(), FileError> {
     Err(unsupported_error(key, &feature, PROCESS_BACKENDS))
 }
 
-/// Whether all counters that a scenario names exist.
+/// Checks that all counters that `scenario` refers to exist.
 pub(crate) fn counters(scenario: &Scenario) -> Result<(), FileError> {
     let all: Vec<&str> = COUNTERS.iter().map(|counter| counter.name).collect();
     let of_nodes: Vec<&str> = NODE_COUNTERS.iter().map(|(name, _)| *name).collect();

@@ -1,4 +1,4 @@
-//! Invariants that a run did not try, and why: what nothing could have broken has not held.
+//! Detection of invariants that a run did not exercise. These are reported as not tested rather than as passed.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use crate::scenario::simulated::phases::Convergence;
 use crate::scenario::simulated::simulation::Simulation;
 use crate::sim::hostile::Act;
 
-/// What this run says nothing of.
+/// Returns the invariants that the run did not exercise, each with the reason.
 pub(super) fn untested(simulation: &Simulation, convergence: &Convergence) -> BTreeMap<String, String> {
     let world = &simulation.world;
     let counted = |name: &str| simulation.counted.get(name).copied().unwrap_or(0);

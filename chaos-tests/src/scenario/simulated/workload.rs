@@ -1,4 +1,4 @@
-//! What people do all day: new alerts, edits, cancellations; and how long each write takes.
+//! The simulated workload (new alerts, edits and cancellations) and the measurement of write latency.
 
 use std::collections::BTreeMap;
 
@@ -14,17 +14,17 @@ use crate::scenario::trace;
 use crate::sim::rng::SimRng;
 use crate::sim::workload;
 
-/// What is written, and what waits for its answer.
+/// State of the workload, including the writes that await a response.
 pub struct WorkloadState {
     rng: SimRng,
     number: u64,
     pending: Vec<Pending>,
     is_over: bool,
-    /// Times from writes to their answers.
+    /// Latencies of the completed writes.
     pub latencies: Vec<Sample>,
-    /// The alerts of a trace, by their numbers.
+    /// Record IDs of the replayed alerts, by their number in the trace.
     replayed: BTreeMap<usize, RecordId>,
-    /// Writes whose node went down before it answered.
+    /// Number of writes whose node went down before responding.
     pub interrupted: u64,
 }
 
@@ -36,7 +36,7 @@ struct Pending {
 }
 
 impl WorkloadState {
-    /// Nothing is done yet.
+    /// Creates the initial workload state for `seed`.
     #[must_use]
     pub fn new(seed: u64) -> WorkloadState {
         WorkloadState {
@@ -52,7 +52,7 @@ impl WorkloadState {
 }
 
 impl Simulation {
-    /// People begin to write.
+    /// Schedules the first random write and all events of the trace.
     pub fn start_workload(&mut self) {
         self.schedule_write();
         for event in trace::events(&self.scenario).unwrap_or_default() {
@@ -60,7 +60,7 @@ impl Simulation {
         }
     }
 
-    /// Somebody does what a trace says, as soon as the node runs and shows the alert.
+    /// Replays a trace event. Retries every 100 ms until the node can write and, for an edit, shows the alert.
     pub(super) fn replay(&mut self, event: trace::Event) {
         let node = self.index(&self.scenario.mesh.nodes[event.node]).unwrap_or_default();
         let op = match self.work.replayed.get(&event.alert) {
@@ -79,7 +79,7 @@ impl Simulation {
         self.submit(node, op);
     }
 
-    /// People stop.
+    /// Stops the random writes.
     pub fn stop_workload(&mut self) {
         self.work.is_over = true;
     }
@@ -92,7 +92,7 @@ impl Simulation {
         }
     }
 
-    /// Somebody somewhere writes, and somebody else will later.
+    /// Performs a write on a random node and schedules the next one.
     pub(super) fn write_next(&mut self) {
         if self.work.is_over {
             return;
@@ -104,13 +104,13 @@ impl Simulation {
         self.schedule_write();
     }
 
-    /// Whether people at a node can write.
+    /// Returns whether `node` is a running, honest member that may write.
     #[must_use]
     pub fn can_write(&self, node: usize) -> bool {
         self.world.nodes[node].is_running() && self.writers[node] && self.members[node] && self.world.is_honest(node)
     }
 
-    /// Somebody at a node writes.
+    /// Performs one random write on `node`.
     pub fn write(&mut self, node: usize) {
         self.work.number += 1;
         let op = self.next_op(node);
@@ -129,7 +129,7 @@ impl Simulation {
         }
     }
 
-    /// Looks which writes have been answered: the longer one waits, the less often.
+    /// Records the latency of completed writes. The polling interval grows with the age of the newest pending write.
     pub(super) fn poll_writes(&mut self) {
         let now_us = self.world.now_ms() * 1_000;
         let mut still_pending = Vec::new();
@@ -153,7 +153,7 @@ impl Simulation {
         }
     }
 
-    /// What somebody at a node does next.
+    /// Chooses the next operation on `node`: an update, a cancellation or a new alert.
     fn next_op(&mut self, node: usize) -> LocalOp {
         let (updates, retracts) = (self.scenario.workload.updates, self.scenario.workload.retracts);
         let roll = self.work.rng.below(1_000_000);
@@ -180,7 +180,7 @@ impl Simulation {
         LocalOp::Create { create: Box::new(create), parts: Vec::new(), class }
     }
 
-    /// A new alert of a node's member, for everybody or for one reader.
+    /// Builds a new alert for the node's member, sealed for `reader` if one is given.
     fn create(&self, node: usize, class: Class, body: String, nonce: [u8; 16], reader: Option<usize>) -> Create {
         let severity = match class {
             Class::Flash => Severity::Extreme,
@@ -200,7 +200,7 @@ impl Simulation {
             .expect("sizes are validated when the scenario is loaded")
     }
 
-    /// Somebody at a node writes what a step says; their texts do not compress to nothing.
+    /// Performs a `write` step on `node`. The alert texts are random, so that they do not compress unrealistically.
     pub(super) fn write_alerts(&mut self, node: usize, action: &Action) {
         let Action::Write { alerts, class, size, within, .. } = action else { return };
         if !self.can_write(node) {
@@ -223,7 +223,8 @@ impl Simulation {
         }
     }
 
-    /// An edit of an alert that is shown here: of its core by its owner, an answer by anybody else.
+    /// Builds an edit of a random alert on `node`: a change to its core if the member owns it, and a response
+    /// otherwise.
     fn edit(&mut self, node: usize, retracts: bool) -> Option<LocalOp> {
         let chosen = self.work.rng.pick(&self.world.nodes[node].oracle.ids()).copied()?;
         self.edit_of(node, chosen, retracts)

@@ -1,4 +1,4 @@
-//! L1: a running node with a working disk answers every well-formed write within a second, whatever is cut.
+//! L1: a running node with a working disk responds to every well-formed write within one second, under any partition.
 
 use std::collections::BTreeMap;
 
@@ -6,12 +6,12 @@ use vatra_node::core::local::LocalError;
 
 use crate::sim::world::World;
 
-/// Time that an answer may take, in microseconds.
+/// Maximum latency of a write, in microseconds.
 pub const RESPONSE_US_MAX: u64 = 1_000_000;
-/// Answers of which the time is kept.
+/// Maximum number of latency samples kept per node.
 const SAMPLES_MAX: usize = 100_000;
 
-/// The writes of one node.
+/// Pending writes and write latencies of one node.
 #[derive(Debug, Default)]
 pub struct Writes {
     pending: BTreeMap<u64, u64>,
@@ -19,12 +19,12 @@ pub struct Writes {
 }
 
 impl Writes {
-    /// A write begins.
+    /// Records that write `token` started at virtual time `at`, in microseconds.
     pub fn begin(&mut self, token: u64, at: u64) {
         self.pending.insert(token, at);
     }
 
-    /// A write was answered.
+    /// Records the response to write `token` and samples its latency.
     pub fn complete(&mut self, token: u64, at: u64) {
         let Some(started) = self.pending.remove(&token) else { return };
         if self.latencies_us.len() < SAMPLES_MAX {
@@ -32,17 +32,17 @@ impl Writes {
         }
     }
 
-    /// What is open is counted from now on only.
+    /// Restarts the timers of all pending writes at `at`.
     pub fn restart_timers(&mut self, at: u64) {
         self.pending.values_mut().for_each(|started| *started = at);
     }
 
-    /// The process ended: nobody waits any more.
+    /// Discards the pending writes, after the process has exited.
     pub fn clear_pending(&mut self) {
         self.pending.clear();
     }
 
-    /// The time of which so many in a thousand answers took no more, in microseconds.
+    /// Returns the `permille` quantile of write latency in microseconds, or `None` if there are no samples.
     #[must_use]
     pub fn quantile_us(&self, permille: usize) -> Option<u32> {
         let mut times = self.latencies_us.clone();
@@ -51,7 +51,7 @@ impl Writes {
     }
 }
 
-/// Writes that wait for longer than they may.
+/// Reports pending writes older than [`RESPONSE_US_MAX`], each only once.
 pub fn check(world: &mut World) -> Vec<String> {
     let now = world.now_us();
     let mut violations = Vec::new();
@@ -74,7 +74,8 @@ pub fn check(world: &mut World) -> Vec<String> {
 }
 
 impl World {
-    /// A write was refused: that is an answer only where a node cannot or may not write.
+    /// Handles a rejected write. A rejection caused by the store violates L1 if the node is healthy and authorised to
+    /// write.
     pub(crate) fn check_rejection(&mut self, index: usize, token: u64, error: &LocalError) {
         let now = self.now_us();
         self.monitor.on_write_completed(index, token, now);
@@ -83,7 +84,7 @@ impl World {
         let is_node_failure = match error {
             LocalError::StoreFull | LocalError::StoreReadOnly(_) | LocalError::NotStored => true,
             LocalError::Unreadable(_) => node.disk.unreadable.is_empty(),
-            // Of the charter, or of what was asked for.
+            // The charter or the request itself caused the rejection.
             _ => false,
         };
         if matches!(error, LocalError::Unreadable(_)) && !is_node_failure {
@@ -94,7 +95,7 @@ impl World {
         }
     }
 
-    /// Whether a node runs that is of a full member, as far as it knows itself.
+    /// Returns whether the node is alive and, according to its own charter, an admitted node of a full member.
     pub(crate) fn may_write(&self, index: usize) -> bool {
         let node = &self.nodes[index];
         node.replica().is_some_and(|replica| {

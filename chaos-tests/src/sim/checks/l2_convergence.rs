@@ -1,4 +1,4 @@
-//! L2: linked nodes come to hold the same.
+//! L2: connected nodes converge on the same entries.
 
 use std::fmt::Write;
 
@@ -9,14 +9,16 @@ use crate::sim::checks::stored::{StoredSet, running, stored_set};
 use crate::sim::node::Node;
 use crate::sim::world::World;
 
-/// Whether all running nodes hold and tell the same entries and nobody waits for an answer. A gap may stay where every
-/// disk that held what is missing was lost or put back.
+/// Returns whether all running honest nodes store the same entries, advertise the same frontier and have no pending
+/// writes.
+///
+/// A gap may remain if every disk that stored the missing entries was lost or restored from a backup.
 #[must_use]
 pub fn all_converged(world: &World) -> bool {
     subset_converged(world, |_| true)
 }
 
-/// The same of some nodes.
+/// Returns whether the running honest nodes selected by `chosen` have converged, as defined by [`all_converged`].
 #[must_use]
 pub fn subset_converged(world: &World, chosen: impl Fn(usize) -> bool) -> bool {
     let mut first: Option<&Node> = None;
@@ -42,7 +44,7 @@ pub fn subset_converged(world: &World, chosen: impl Fn(usize) -> bool) -> bool {
     true
 }
 
-/// Whether all running honest nodes hold the same of the logs that honest nodes write.
+/// Returns whether all running honest nodes store the same entries and forks for the logs of honest origins.
 #[must_use]
 pub fn honest_logs_agree(world: &World) -> bool {
     let honest: Vec<_> = running(world).map(|(_, node)| node.key()).collect();
@@ -58,7 +60,7 @@ pub fn honest_logs_agree(world: &World) -> bool {
     all.all(|other| other == first)
 }
 
-/// What each node holds, for a report of what did not converge.
+/// Describes the logs and links of each node, one line per node, for the report of a convergence failure.
 #[must_use]
 pub fn describe(world: &World) -> String {
     let mut text = String::new();

@@ -1,5 +1,7 @@
-//! L3: during and after any fault dials, requests and bytes of every node stay within bounds, nobody asks again and
-//! again for what a peer does not give, and an urgent alert overtakes a backlog.
+//! L3: no retry or traffic storms.
+//!
+//! During and after any fault, each node's dials, requests and bytes stay within bounds. No node keeps requesting
+//! entries that a peer does not supply, and an urgent alert overtakes a backlog.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -8,40 +10,43 @@ use vatra_model::wire::Message;
 
 use crate::sim::world::World;
 
-/// Dials that one node makes in a second at most, in a mesh of few links.
+/// Maximum dials per second by a node with few links.
 pub const DIALS_MAX: u32 = 40;
-/// And for each of its links: all its peers at once after a start, and each again.
+/// Maximum dials per second and link, if that allows more than [`DIALS_MAX`]. A node dials all its peers at startup and
+/// may retry each once.
 pub const DIALS_PER_LINK_MAX: u32 = 2;
-/// Frames that one node sends in a second at most, for each of its links.
+/// Maximum frames per second that a node sends, per link.
 pub const FRAMES_PER_LINK_MAX: u32 = 2_000;
-/// Bytes that one node sends in a second at most.
+/// Maximum bytes per second that a node sends.
 pub const BYTES_MAX: u64 = 64 * 1024 * 1024;
 
-/// Seconds over which requests are counted that were answered with nothing.
+/// Length of the sliding window over which empty responses are counted, in seconds.
 pub const EMPTY_WINDOW_SECONDS: usize = 5;
-/// Such requests of one node to one peer in that time at most. Meshes of honest nodes came to 30 in 500 drawn seeds,
-/// right after faults; a loop that only the round trip paces makes hundreds.
+/// Maximum number of empty responses from one peer to one node within the window.
+///
+/// Honest meshes peaked at 30 over 500 random seeds, just after faults. A retry loop paced only by the round-trip time
+/// produces hundreds.
 pub const EMPTY_RESPONSES_MAX: u32 = 100;
-/// Requests of one node to one peer that are followed at once.
+/// Maximum number of outstanding requests tracked per node and peer.
 const OUTSTANDING_MAX: usize = 1_024;
 
-/// Requests of one node to one peer.
+/// Tracks the catch-up requests of one node to one peer, and counts those that return no entries.
 #[derive(Clone, Debug, Default)]
 pub struct RequestTracker {
-    /// Those that are not answered yet, and whether anything has come for them.
+    /// Outstanding requests by ID, and whether any entries have arrived for each.
     outstanding: BTreeMap<u32, bool>,
-    /// Those that were answered with nothing, in this second.
+    /// Empty responses in the current second.
     empty_count: u32,
-    /// And in the seconds before.
+    /// Empty responses in each earlier second of the window.
     window: VecDeque<u32>,
-    /// All of them.
+    /// Empty responses since the start of the simulation.
     pub empty_total: u64,
-    /// The most in [`FRUITLESS_SECONDS`].
+    /// Highest number of empty responses within [`EMPTY_WINDOW_SECONDS`].
     pub empty_peak: u32,
 }
 
 impl RequestTracker {
-    /// A message goes to the peer.
+    /// Starts tracking `message` if it is a request for entries or strays.
     pub fn on_sent(&mut self, message: &Message) {
         let request = match message {
             Message::Want(want) => want.request,
@@ -54,14 +59,14 @@ impl RequestTracker {
         self.outstanding.insert(request, false);
     }
 
-    /// Entries came from the peer.
+    /// Records that entries arrived in response to `request`.
     pub fn on_entries(&mut self, request: u32) {
         if let Some(has_entries) = self.outstanding.get_mut(&request) {
             *has_entries = true;
         }
     }
 
-    /// The peer says that this is all.
+    /// Records the end of the response to `request`.
     pub fn on_done(&mut self, request: u32) {
         if self.outstanding.remove(&request) == Some(false) {
             self.empty_count += 1;
@@ -69,12 +74,12 @@ impl RequestTracker {
         }
     }
 
-    /// Their connection ended: nothing more comes of it.
+    /// Discards the outstanding requests, after the connection has closed.
     pub fn on_disconnect(&mut self) {
         self.outstanding.clear();
     }
 
-    /// A second is over: how many were answered with nothing lately.
+    /// Advances the window by one second and returns the number of empty responses in it.
     fn advance_window(&mut self) -> u32 {
         self.window.push_back(std::mem::take(&mut self.empty_count));
         if self.window.len() > EMPTY_WINDOW_SECONDS {
@@ -83,25 +88,25 @@ impl RequestTracker {
         let recent = self.window.iter().sum();
         self.empty_peak = self.empty_peak.max(recent);
         if recent > EMPTY_RESPONSES_MAX {
-            // Told once for what was counted.
+            // Reset the window so that one burst is reported only once.
             self.window.clear();
         }
         recent
     }
 }
 
-/// What one node did in the present second.
+/// Outgoing traffic of one node in the current second.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Load {
-    /// Dials.
+    /// Connection attempts.
     pub dials: u32,
-    /// Frames.
+    /// Frames sent.
     pub frames: u32,
-    /// Bytes of frames.
+    /// Total size of those frames, in bytes.
     pub bytes: u64,
 }
 
-/// The last second of every honest node.
+/// Checks the last second of traffic of every honest node, and resets the counters.
 pub fn check(world: &mut World) -> Vec<String> {
     let mut violations = Vec::new();
     for index in 0..world.nodes.len() {
@@ -132,7 +137,9 @@ pub fn check(world: &mut World) -> Vec<String> {
     violations
 }
 
-/// Nodes that do not hold an urgent entry so many milliseconds after it was acknowledged.
+/// Returns a violation for each of `nodes` that does not store the urgent entry `log`/`seq`.
+///
+/// `ms` is the time since the entry was acknowledged, and is used only in the message.
 #[must_use]
 pub fn check_urgent_delivery(world: &World, nodes: &[usize], log: LogId, seq: u64, ms: u64) -> Vec<String> {
     let is_missing = |node: &&usize| world.nodes[**node].disk.durable().hash(log, seq).is_none();

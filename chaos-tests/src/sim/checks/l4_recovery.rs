@@ -1,11 +1,11 @@
-//! L4: a node that starts after a fault takes writes again within seconds, without an operator.
+//! L4: a node that restarts after a fault accepts writes again within seconds, without operator action.
 
 use crate::sim::world::World;
 
-/// Time from a start, and from the first write after it, to the first acknowledgement, in microseconds.
+/// Maximum time from the first write after a start to the first acknowledgement, in microseconds.
 pub const WRITE_US_MAX: u64 = 5_000_000;
 
-/// What a node did since its last start.
+/// Recovery progress of one node since its last start.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Recovery {
     started_us: u64,
@@ -17,13 +17,13 @@ pub struct Recovery {
 }
 
 impl Recovery {
-    /// A node that nothing has befallen yet, whether it runs or is to start later.
+    /// Returns the state of a node that has had no fault yet. `is_running` is false for a node that starts later.
     #[must_use]
     pub fn initial(is_running: bool) -> Recovery {
         Recovery { has_run: is_running, ..Recovery::default() }
     }
 
-    /// The node starts.
+    /// Records a start at virtual time `at`, in microseconds.
     pub fn start(&mut self, at: u64) {
         let restarts = self.restarts + u64::from(self.has_run);
         *self = Recovery {
@@ -35,37 +35,38 @@ impl Recovery {
         };
     }
 
-    /// Somebody writes at it.
+    /// Records a write request. The first one after a start starts the recovery timer.
     pub fn on_write(&mut self, at: u64) {
         let is_first = self.first_write_us.is_none() && !self.is_done;
         self.restarts_tested += u64::from(is_first && self.restarts > 0);
         self.first_write_us.get_or_insert(at);
     }
 
-    /// Starts after the first one.
+    /// Returns the number of starts after the first.
     #[must_use]
     pub fn restarts(&self) -> u64 {
         self.restarts
     }
 
-    /// Times that somebody wrote at the node after such a start.
+    /// Returns how often a write has started the recovery timer after a restart.
     #[must_use]
     pub fn restarts_tested(&self) -> u64 {
         self.restarts_tested
     }
 
-    /// An edit was refused because its record is damaged. That says nothing of the node: the next write is judged.
+    /// Resets the timer after an edit was rejected because its record is corrupt. Such a rejection does not show
+    /// whether the node has recovered, so the next write is checked instead.
     pub fn on_corrupt_record(&mut self) {
         self.first_write_us = None;
     }
 
-    /// It acknowledged a write.
+    /// Records an acknowledged write, which completes the recovery.
     pub fn acknowledge(&mut self) {
         self.is_done = true;
     }
 }
 
-/// Nodes that were asked to write after their last start, and have not for too long.
+/// Reports nodes that acknowledged no write within [`WRITE_US_MAX`] of the first request after their last start.
 pub fn check(world: &mut World) -> Vec<String> {
     let now = world.now_us();
     let mut violations = Vec::new();
@@ -76,7 +77,7 @@ pub fn check(world: &mut World) -> Vec<String> {
         let recovery = &mut world.monitor.recoveries[index];
         let Some(requested_us) = recovery.first_write_us.filter(|_| !recovery.is_done) else { continue };
         if is_exempt {
-            // Its time begins anew with the next write after that.
+            // The next write restarts the timer.
             recovery.first_write_us = None;
             continue;
         }

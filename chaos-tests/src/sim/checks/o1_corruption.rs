@@ -1,5 +1,6 @@
-//! O1: damage at rest is found before it is used. What cannot be read is never sent, is known after a start,
-//! and is whole again once peers are linked that hold it.
+//! O1: corruption at rest is detected before the data is used.
+//!
+//! An unreadable entry is never sent, is detected at startup, and is repaired once a peer that stores it is connected.
 
 use std::sync::Arc;
 
@@ -8,10 +9,11 @@ use vatra_model::{CheckedEntry, LogId};
 use crate::sim::node::Node;
 use crate::sim::world::World;
 
-/// The first entry to be sent whose row can no longer be read.
+/// Returns the first entry of a response whose row on the sender's disk is corrupt, as `log/seq`.
 #[must_use]
 pub fn first_corrupt(node: &Node, entries: &[Arc<CheckedEntry>]) -> Option<String> {
-    // Others for the same place, or a second copy, are kept beside their log.
+    // Stray rows are separate from the log's rows. They hold other entries with the same sequence number, or a second
+    // copy.
     let is_corrupt = |entry: &&Arc<CheckedEntry>| {
         let (log, seq, hash) = (entry.header().log, entry.header().seq.0, entry.hash());
         let disk = node.disk.durable();
@@ -22,31 +24,33 @@ pub fn first_corrupt(node: &Node, entries: &[Arc<CheckedEntry>]) -> Option<Strin
     Some(format!("{}/{}", first.header().log, first.header().seq))
 }
 
-/// Once nodes hold the same, each can give all of it.
+/// Returns whether `node` can serve every entry that it stores, as it must after convergence.
 #[must_use]
 pub fn is_intact(node: &Node) -> bool {
     let disk = node.disk.durable();
-    // What lies past the end of a log is evidence, and is not given; a stray may have come again, and lie beside its log.
+    // Entries past the end of a revoked log are evidence and are not served. A corrupt stray may have been fetched
+    // again into a stray row.
     let has_stray_copy =
         |log: &LogId, seq: u64| disk.hash(*log, seq).is_some_and(|hash| disk.strays.contains_key(&(*log, seq, hash)));
     node.disk.corrupt.iter().all(|(log, seq)| disk.is_past_end(log, *seq) || has_stray_copy(log, *seq))
 }
 
-/// A start looks through the store: what cannot be read then is dropped, known to be a hole, or missing.
+/// Checks that the scrub at startup found every corrupt row. Each must have been dropped, be reported as corrupt, or
+/// count as missing.
 #[must_use]
 pub fn at_start(world: &World, node: usize) -> Vec<String> {
     let started = &world.nodes[node];
     if started.outputs.is_some() {
-        // It is told in its next round.
+        // A sync is in progress, so the core learns the scrub's result only in its next round.
         return Vec::new();
     }
     let Some(status) = started.replica().map(|replica| replica.status(started.now(world.now_us))) else {
         return Vec::new();
     };
-    // What rots past a fork is fetched beside its log; what rots past its end is not.
+    // A corrupt entry past a fork is fetched again as a stray. One past the end of a revoked log is not fetched.
     let disk = started.disk.durable();
     let is_off_trunk = |log: &LogId, seq: u64| disk.is_stray(log, seq) || disk.is_past_end(log, seq);
-    // Where the last valid entry of a revoked log cannot be read, its log ends before that until it comes again.
+    // If the last valid entry of a revoked log is unreadable, the log ends before it until it is fetched again.
     let reported_height =
         |log: &LogId| status.logs.iter().find(|stored| stored.log == *log).map_or(0, |stored| stored.head.height);
     let is_missing = |log: &LogId, seq: u64| disk.height(log) == seq + 1 && reported_height(log) == seq;

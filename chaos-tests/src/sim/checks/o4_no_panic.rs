@@ -1,11 +1,11 @@
-//! O4: nothing panics, whatever comes in.
+//! O4: no input causes a panic.
 
 use std::any::Any;
 
 use vatra_node::core::CoreInput;
 use vatra_replica::Input;
 
-/// A panic as a violation.
+/// Formats a caught panic as a violation. `at` names the input that was being processed.
 #[must_use]
 pub fn describe(node: usize, at: &str, panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<&str>().copied();
@@ -13,7 +13,7 @@ pub fn describe(node: usize, at: &str, panic: &(dyn Any + Send)) -> String {
     format!("node {node} panicked while processing {at}: {text} (O4)")
 }
 
-/// The name of an input, for the report of a panic.
+/// Returns a short description of `input` for a panic report.
 #[must_use]
 pub fn name(input: &CoreInput) -> &'static str {
     let CoreInput::Replica(input) = input else { return "a local call" };

@@ -1,4 +1,4 @@
-//! P2: nothing is told before it is durable on the node that tells it.
+//! P2: a node sends or advertises an entry only after the entry is durable on that node.
 
 use std::sync::Arc;
 
@@ -7,10 +7,10 @@ use vatra_model::{CheckedEntry, EntryHash, Frontier, Head, LogId};
 
 use crate::sim::node::Node;
 
-/// Shortened logs that are tried for one hello; each triples the number of frontiers.
+/// Maximum number of shortened logs considered for one hello. Each triples the number of candidate frontiers.
 const SHORTENED_LOGS_MAX: usize = 6;
 
-/// Frontiers of a node before the last round in which a link came up.
+/// The frontiers of a node just before the last round in which a link came up.
 #[derive(Default)]
 pub(crate) struct BeforeHello {
     durable: Frontier,
@@ -24,8 +24,10 @@ impl BeforeHello {
     }
 }
 
-/// What a hello may have meant by its hash. It is made in the middle of a round: before the batch, but perhaps after a fork or
-/// a revocation has shortened a log.
+/// Returns the frontiers that the hash in a hello could refer to.
+///
+/// A hello is built in the middle of a round: before the batch is written, but possibly after a fork or a revocation
+/// has shortened a log.
 fn frontiers_within_round(node: &Node) -> Vec<Frontier> {
     let before = &node.before_hello.advertised;
     let after = node.replica().map(vatra_replica::Replica::frontier).unwrap_or_default();
@@ -45,7 +47,7 @@ fn frontiers_within_round(node: &Node) -> Vec<Frontier> {
     frontiers
 }
 
-/// The first height of a message that the sender's disk does not hold.
+/// Describes the first height in `message` that is not durable on the sender's disk, if there is one.
 #[must_use]
 pub fn in_message(node: &Node, message: &Message) -> Option<String> {
     let disk = node.disk.durable();
@@ -53,12 +55,12 @@ pub fn in_message(node: &Node, message: &Message) -> Option<String> {
         (!disk.reaches(log, height))
             .then(|| format!("{log} up to height {height}, durable height is {}", disk.height(log)))
     };
-    // Over a metered link beacons and pulses wait after they were signed. A fork that was proved since then ended a log
-    // sooner, but took nothing from the disk.
+    // On a metered link, beacons and pulses are delayed after signing. A fork proved in the meantime shortens the log
+    // but removes nothing from the disk.
     let is_stored = |log: &LogId, height: u64| height.checked_sub(1).is_none_or(|seq| disk.has_seq(log, seq));
     let was_early = |log: &LogId, height: u64| early(log, height).filter(|_| !is_stored(log, height));
     match message {
-        // A fork may also be proved later in the round that made a frontier.
+        // A fork can also be proved later in the round that built the frontier.
         Message::Frontier(digest) => digest.heads.iter().find_map(|(log, height, _)| {
             if disk.forks.contains_key(log) { was_early(log, *height) } else { early(log, *height) }
         }),
@@ -75,11 +77,11 @@ pub fn in_message(node: &Node, message: &Message) -> Option<String> {
         }
         Message::Hello(hello) => {
             let durable = disk.frontier();
-            // Of a log whose fork was just proved nothing is told until the proof is durable, and of one whose last valid
-            // entry cannot be read what lies before that: less than there is.
+            // A node may advertise less than it stores. It omits a newly forked log until the proof is durable, and
+            // stops before the last valid entry of a revoked log if that entry is unreadable.
             let is_stored = |log: &LogId, head: &Head| {
                 let last = head.height.checked_sub(1);
-                // So it is with strays: the hash is that of the others then.
+                // Likewise for corrupt strays: the head hash then covers only the readable ones.
                 let is_fork = disk.forks.get(log).is_some_and(|fork| fork.seq >= head.height);
                 let lower = last.map_or(Some(EntryHash::ZERO), |seq| disk.hash(*log, seq));
                 let lower = lower.and_then(|hash| disk.forked_head(log, Head { height: head.height, head: hash }));
@@ -102,7 +104,7 @@ pub fn in_message(node: &Node, message: &Message) -> Option<String> {
     }
 }
 
-/// The first entry that the sender's disk does not hold.
+/// Returns the first of `entries` that is not durable on the sender's disk, as `log/seq`.
 #[must_use]
 pub fn in_entries(node: &Node, entries: &[Arc<CheckedEntry>]) -> Option<String> {
     let is_stored = |entry: &Arc<CheckedEntry>| {

@@ -1,11 +1,11 @@
-//! R1: what a core holds in memory stays within its bound, whoever floods it.
+//! R1: the memory of a core stays bounded, even under a flood.
 
 use crate::sim::world::World;
 
-/// Bytes that one core holds at most, of the 256 MiB that a node may use.
+/// Maximum bytes that one core may buffer, out of the node's memory budget of 256 MiB.
 pub const CORE_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// Cores that hold too much.
+/// Reports cores that exceed [`CORE_BYTES_MAX`], and records the peak usage.
 pub fn check(world: &mut World) -> Vec<String> {
     let mut violations = Vec::new();
     for (index, node) in world.nodes.iter().enumerate() {

@@ -1,4 +1,4 @@
-//! R2: the entries of one origin take no more of an honest node's disk than they may, where a bound is set.
+//! R2: the entries of one origin stay within their quota on an honest node's disk, if the setup defines a quota.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use crate::sim::disk::Image;
 use crate::sim::node::entry_bytes;
 use crate::sim::world::World;
 
-/// Bytes of entries that a disk holds, by their origin.
+/// Returns the bytes of entries in `image` for each origin.
 #[must_use]
 pub fn by_origin(image: &Image) -> BTreeMap<NodeKey, u64> {
     let mut logs: BTreeMap<LogId, u64> = BTreeMap::new();
@@ -24,7 +24,7 @@ pub fn by_origin(image: &Image) -> BTreeMap<NodeKey, u64> {
     origins
 }
 
-/// Origins that take more of a disk than they may.
+/// Reports origins that exceed the quota on the disk of an honest node.
 #[must_use]
 pub fn check(world: &World) -> Vec<String> {
     let Some(bound) = world.setup.origin_bytes_max else { return Vec::new() };

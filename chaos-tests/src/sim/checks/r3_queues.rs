@@ -1,14 +1,14 @@
-//! R3: queues of links and unanswered requests stay within their bounds.
+//! R3: link queues and queued responses stay bounded.
 
 use vatra_model::limits::FRAME_BYTES_MAX;
 
 use crate::sim::network::{LANE_BYTES_MAX, LANE_FRAMES_MAX, LANES};
 use crate::sim::world::World;
 
-/// Portions of answers that wait for one peer at most.
+/// Maximum number of response chunks that one node may have queued.
 pub const RESPONSE_CHUNKS_MAX: usize = 20_000;
 
-/// Queues that hold more than they may.
+/// Reports queues that exceed their bounds, and records the peak link queue length.
 pub fn check(world: &mut World) -> Vec<String> {
     let mut violations = Vec::new();
     for (a, b) in world.links.pairs() {

@@ -1,32 +1,34 @@
-//! R4: in a healthy mesh an alert crosses each border about once and costs little more than its size, and a metered link
-//! on which nothing happens costs nearly nothing.
+//! R4: traffic amplification and idle traffic.
+//!
+//! In a healthy mesh, each node receives an alert about once, at little more than the alert's size. An idle metered
+//! link carries almost no traffic.
 
 use vatra_replica::Cost;
 
 use crate::sim::tally::Tally;
 use crate::sim::world::World;
 
-/// Copies of an entry for each node that needed it, at most.
+/// Maximum average number of copies of an entry per node that needed it.
 pub const COPIES_MAX: f64 = 1.5;
-/// Bytes of frames with entries for each byte of an entry that a node needed, at most.
+/// Maximum bytes of entry frames per byte of delivered entries.
 pub const BYTES_MAX: f64 = 1.5;
-/// Bits a second on an idle metered link at most, both ways together. Heartbeats of connections are below this world.
+/// Maximum traffic on an idle metered link in bit/s, both directions combined. Transport keep-alives are not simulated.
 pub const IDLE_BITS_MAX: f64 = 1_000.0;
-/// Deliveries of which a stretch can be judged by.
+/// Minimum number of deliveries for an interval to be checked.
 const DELIVERIES_MIN: u64 = 10;
 
-/// What a stretch of a healthy run cost.
+/// Traffic amplification during a fault-free interval.
 #[derive(Clone, Copy, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
 pub struct Amplification {
-    /// Entries that reached a node that needed them.
+    /// Entries delivered to a node that did not have them yet.
     pub deliveries: u64,
-    /// Copies that travelled for each of these.
+    /// Copies transmitted per delivery.
     pub copies: f64,
-    /// Bytes of frames with entries for each byte of these.
+    /// Bytes of entry frames per delivered byte.
     pub bytes: f64,
 }
 
-/// What a stretch of a run cost, from what was counted before and after it; `None` if too little happened to tell.
+/// Computes the amplification between two snapshots of the counters. Returns `None` if there were too few deliveries.
 #[must_use]
 pub fn amplification(before: &Tally, after: &Tally) -> Option<Amplification> {
     let deliveries = after.deliveries - before.deliveries;
@@ -39,7 +41,7 @@ pub fn amplification(before: &Tally, after: &Tally) -> Option<Amplification> {
     })
 }
 
-/// What a stretch of a healthy run cost too much, from what was counted before and after it.
+/// Reports excessive amplification between two snapshots of the counters.
 #[must_use]
 pub fn check(before: &Tally, after: &Tally) -> Vec<String> {
     let Some(measured) = amplification(before, after) else { return Vec::new() };
@@ -53,7 +55,7 @@ pub fn check(before: &Tally, after: &Tally) -> Vec<String> {
     violations
 }
 
-/// Metered links of running nodes, and the bytes that each has carried so far, both ways together.
+/// Returns the ends of each connected metered link, and the bytes that it has carried in both directions.
 #[must_use]
 pub fn metered(world: &World) -> Vec<(usize, usize, u64)> {
     let mut links = Vec::new();
@@ -67,7 +69,9 @@ pub fn metered(world: &World) -> Vec<(usize, usize, u64)> {
     links
 }
 
-/// Bits a second on the busiest metered link of an idle stretch, and links that carried too much in it.
+/// Checks the metered links after an idle interval of `seconds`. `before` is the result of [`metered`] at its start.
+///
+/// Returns the bit rate of the busiest link, and a violation for each link above [`IDLE_BITS_MAX`].
 #[must_use]
 pub fn check_idle(world: &World, before: &[(usize, usize, u64)], seconds: f64) -> (Option<f64>, Vec<String>) {
     let mut violations = Vec::new();

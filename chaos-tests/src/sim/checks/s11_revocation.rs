@@ -1,12 +1,12 @@
-//! S11: what a revoked key wrote past its last valid entry has no effect at any node that knows of the revocation,
-//! however and whenever it came there.
+//! S11: entries that a revoked key signed after its last valid entry have no effect on any node that knows the
+//! revocation, regardless of how and when they arrived.
 
 use vatra_model::Change;
 use vatra_model::change::record_id;
 
 use crate::sim::world::World;
 
-/// Changes past the ends of their logs that take effect, and evidence that is gone.
+/// Reports changes past the end of a revoked log that are still applied, and evidence that is no longer on disk.
 #[must_use]
 pub fn check(world: &World) -> Vec<String> {
     let mut violations = Vec::new();

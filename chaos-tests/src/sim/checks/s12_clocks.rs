@@ -1,4 +1,4 @@
-//! S12: stamps of a log only grow, across restarts too, whatever the clocks show.
+//! S12: HLC timestamps increase strictly along a log, across restarts and regardless of the wall clocks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +8,7 @@ use crate::sim::disk::Image;
 use crate::sim::node::Node;
 use crate::sim::world::World;
 
-/// Along each log of an honest node every stamp is greater than the one before.
+/// Reports entries in honest logs whose timestamp is not greater than that of the preceding entry.
 #[must_use]
 pub fn check(world: &World) -> Vec<String> {
     let mut violations = Vec::new();
@@ -22,16 +22,16 @@ pub fn check(world: &World) -> Vec<String> {
         let mut last: BTreeMap<LogId, (u64, EntryHash, Hlc)> = BTreeMap::new();
         let disk = node.disk.durable();
         let may_fork = may_fork(disk);
-        // What lies past a fork was written by several incarnations of the origin.
+        // Skip strays: several incarnations of the origin wrote the entries past a fork.
         for (&(log, seq), entry) in disk.entries.iter().filter(|((log, seq), _)| !disk.is_stray(log, *seq)) {
-            // What cannot be read may be of another incarnation without anybody knowing of the fork.
+            // An unreadable entry may belong to another incarnation without any node having detected the fork.
             if hostile.contains(&log) || node.disk.corrupt.contains(&(log, seq)) {
                 continue;
             }
             let timestamp = entry.header().hlc;
             let Some((before, hash, earlier)) = last.insert(log, (seq, entry.hash(), timestamp)) else { continue };
-            // Where a store was put back and nothing showed it, its node wrote on below what others hold past a gap. The
-            // fork is on disk a batch after what closes the gap.
+            // After an undetectable rollback, the origin may have rewritten sequence numbers below entries that other
+            // nodes store beyond a gap. The fork reaches the disk one batch after the entries that close the gap.
             let follows = before + 1 == seq && entry.header().prev == hash;
             let is_exempt = !follows && may_fork.contains(&log);
             if earlier >= timestamp && !is_exempt {

@@ -1,15 +1,16 @@
-//! S1: what was acknowledged stays where it was acknowledged, and wherever it became durable. What a revocation took
-//! back afterwards stays as evidence, and need not come to others.
+//! S1: an acknowledged entry is never lost, either on the node that acknowledged it or wherever it became durable.
+//!
+//! An entry that a revocation later retracts is kept as evidence, but need not replicate.
 
 use vatra_model::{EntryHash, LogId};
 
 use crate::sim::node::Node;
 use crate::sim::world::World;
 
-/// An entry by log, place and hash.
+/// Identity of an entry: log, sequence number and hash.
 pub type EntryKey = (LogId, u64, EntryHash);
 
-/// What was acknowledged is on the disk and in the frontier that the core restored from it.
+/// Checks, after a start, that every acknowledged entry is on disk and known to the restored replica.
 #[must_use]
 pub fn at_start(index: usize, node: &Node) -> Vec<String> {
     let Some(replica) = node.replica() else { return Vec::new() };
@@ -24,7 +25,7 @@ pub fn at_start(index: usize, node: &Node) -> Vec<String> {
         .collect()
 }
 
-/// What was acknowledged anywhere is still on that disk.
+/// Reports acknowledged entries that are no longer on the disk of the node that acknowledged them.
 #[must_use]
 pub fn check(world: &World) -> Vec<String> {
     let mut lost = Vec::new();
@@ -38,13 +39,14 @@ pub fn check(world: &World) -> Vec<String> {
     lost
 }
 
-/// Once all running honest nodes hold the same: what any of them acknowledged is everywhere.
+/// Checks, after convergence, that every running honest node stores the entries that any of them acknowledged.
 #[must_use]
 pub fn everywhere(world: &World) -> Vec<String> {
     let honest = |index: usize, node: &Node| node.core.is_some() && world.is_honest(index);
     let running = || world.nodes.iter().enumerate().filter(|(index, node)| honest(*index, node));
     let acknowledged = running().flat_map(|(_, node)| &node.acknowledged).chain(&world.recoverable);
-    // Who has never heard of a log does not know that a revocation ends it.
+    // Skip entries that any node considers revoked. A node that has never seen a log cannot know that a revocation ends
+    // it.
     let covered =
         |(log, seq, hash): &&EntryKey| running().all(|(_, node)| node.disk.durable().covers(log, *seq, *hash));
     let mut missing = Vec::new();
@@ -58,7 +60,8 @@ pub fn everywhere(world: &World) -> Vec<String> {
     missing
 }
 
-/// What a node acknowledged and any other held when its store was put back; it must come back.
+/// Returns the entries that `node` acknowledged and another node stores. They must return to `node` after its store is
+/// restored from a backup.
 #[must_use]
 pub fn stored_elsewhere(world: &World, node: usize) -> Vec<EntryKey> {
     let acknowledged = world.nodes[node].acknowledged.iter().copied();

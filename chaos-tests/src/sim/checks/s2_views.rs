@@ -1,11 +1,11 @@
-//! S2: equal entries make equal views.
+//! S2: nodes with the same entries have the same views.
 
 use std::collections::BTreeMap;
 
 use crate::sim::checks::stored::{StoredSet, running, stored_set};
 use crate::sim::world::World;
 
-/// Nodes that hold the same entries show the same.
+/// Compares each core's digest with its oracle, and the oracles of nodes that store the same entries with each other.
 #[must_use]
 pub fn check(world: &World) -> Vec<String> {
     let mut violations = Vec::new();
@@ -16,6 +16,7 @@ pub fn check(world: &World) -> Vec<String> {
     for (index, node) in running(world) {
         let stored = stored_set(node.disk.durable());
         let digest = node.oracle.digest().0;
+        // The core is comparable with the oracle only if it has no sync in progress, no corrupt rows and no backlog.
         if let Some(core) = &node.core
             && node.outputs.is_none()
             && node.disk.unreadable.is_empty()

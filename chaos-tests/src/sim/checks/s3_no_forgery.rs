@@ -1,12 +1,12 @@
-//! S3, S4: whatever lies on a disk was signed by the core of the node whose log it is in, and nothing of it is left out.
+//! S3, S4: every stored entry is complete and was signed by the origin of its log.
 
 use vatra_model::Public;
 use vatra_model::entry::Slot;
 
 use crate::sim::world::World;
 
-/// Every entry on a disk is in the ledger of what cores signed, has all its changes, and verifies under its log's
-/// origin.
+/// Checks that every stored entry is in the ledger of signed entries, has all its changes, and verifies under the key
+/// of its log's origin.
 #[must_use]
 pub fn check(world: &World) -> Vec<String> {
     let mut violations = Vec::new();
@@ -26,7 +26,7 @@ pub fn check(world: &World) -> Vec<String> {
                     .push(format!("node {index} stores {log}/{seq} but does not know the origin of the log (S4)"));
             }
         }
-        // Signatures are costly: one of each log, the newest, stands for the rest, which the ledger covers.
+        // Verification is slow, so verify only the newest entry of each log. The ledger covers the others.
         for (log, row) in &disk.logs {
             let newest = disk.entries.range((*log, 0)..=(*log, row.head.height)).next_back();
             let Some((_, entry)) = newest else { continue };

@@ -1,10 +1,11 @@
-//! S4: an alert is changed only by the members that it names as its writers; answers only by who gives them.
+//! S4: only an alert's writers can change it, and only its author can change a member's response.
 
 use vatra_model::view::View;
 
 use crate::sim::world::World;
 
-/// Views whose owner or answers are of nobody that the charter ever named, or whose owner is not among its writers.
+/// Reports alerts whose owner or responders were never in the charter, owners that are not writers, and unauthorised
+/// edits that took effect.
 #[must_use]
 pub fn check(world: &World) -> Vec<String> {
     let mut violations = Vec::new();

@@ -1,12 +1,15 @@
-//! S5: an honest member forks its log only where nothing on its machine could show that its store was an old or second
-//! copy. What was signed and lost with its batch before anybody heard of it is no fork. And no place of a log has two
-//! entries on a disk unless a proof says that the log is forked.
+//! S5: forks (equivocation) are avoided where possible and always backed by a proof.
+//!
+//! An honest node forks its log only if nothing on its host could reveal that its store is an old backup or a clone. An
+//! entry that was signed, but lost with its batch before it was sent or acknowledged, is not a fork. A disk stores two
+//! entries with the same sequence number only if it has a fork proof for the log.
 
 use vatra_model::{EntryHash, LogId};
 
 use crate::sim::world::World;
 
-/// An entry has become durable at the node that wrote it: whether another one of its place is on some disk.
+/// Checks an entry that has just become durable at its origin. Returns a violation if some disk has a different entry
+/// at the same sequence number and the origin could have avoided the fork.
 #[must_use]
 pub fn check_own_entry(world: &World, index: usize, slot: (LogId, u64), hash: EntryHash) -> Option<String> {
     let node = &world.nodes[index];
@@ -21,7 +24,7 @@ pub fn check_own_entry(world: &World, index: usize, slot: (LogId, u64), hash: En
     is_forked.then(|| format!("node {index} forked its own log at {log}/{seq} although the fork was avoidable (S5)"))
 }
 
-/// Second entries of a place beside logs that are not held to be forked, and forks without a proof.
+/// Reports strays of logs that are not marked as forked, and forks without a valid proof.
 #[must_use]
 pub fn check(world: &World) -> Vec<String> {
     let mut violations = Vec::new();

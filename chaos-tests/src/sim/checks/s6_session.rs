@@ -1,4 +1,4 @@
-//! S6: what a node has shown it shows after a restart too, and whoever writes reads what was written.
+//! S6: session guarantees. Reads at one node are monotonic across restarts, and a writer reads its own writes.
 
 use std::collections::BTreeMap;
 
@@ -8,11 +8,11 @@ use vatra_model::view::View;
 
 use crate::sim::oracle::ViewOracle;
 
-/// What a node showed when it was last stopped.
+/// The alerts that a node showed when it last stopped.
 #[derive(Debug, Default)]
 pub struct Session {
     records: BTreeMap<RecordId, AlertState>,
-    /// How many entries lay past the ends of their logs: where more do, records may have been taken back.
+    /// Number of entries past the end of a revoked log. If it changes, records may have been retracted legitimately.
     past_end: usize,
 }
 
@@ -30,13 +30,14 @@ fn alert_state(views: &ViewOracle, id: &RecordId) -> Option<AlertState> {
 }
 
 impl Session {
-    /// Remembers what is shown now.
+    /// Takes a snapshot of the visible alerts.
     pub fn remember(&mut self, views: &ViewOracle, past_end: usize) {
         self.past_end = past_end;
         self.records = views.ids().iter().filter_map(|id| Some((*id, alert_state(views, id)?))).collect();
     }
 
-    /// What is shown less, or differently, than before the restart.
+    /// Compares `views` with the snapshot, and reports alerts that disappeared, lost changes or are no longer
+    /// cancelled.
     #[must_use]
     pub fn compare(&mut self, node: usize, views: &ViewOracle, past_end: usize) -> Vec<String> {
         let mut violations = Vec::new();

@@ -1,8 +1,8 @@
-//! S7: a change takes effect only after what it rests on.
+//! S7: a change takes effect only after its causal dependencies.
 
 use crate::sim::world::World;
 
-/// No view shows an edit without the changes that the edit rests on.
+/// Reports edits that are applied although one of their dependencies is not.
 #[must_use]
 pub fn check(world: &World) -> Vec<String> {
     let mut violations = Vec::new();

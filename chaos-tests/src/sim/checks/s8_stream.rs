@@ -1,5 +1,4 @@
-//! S8: a subscriber gets every change that its node shows and stored after its cursor, in the order of their positions,
-//! whatever restarts lie between.
+//! S8: a subscriber receives every visible change stored after its cursor, in position order, across any restarts.
 
 use std::collections::BTreeSet;
 
@@ -9,23 +8,23 @@ use vatra_stream::{StoreId, StoredEvent};
 
 use crate::sim::world::World;
 
-/// Events that one look at the store gives.
+/// Maximum number of events per read from the store.
 const PAGE: usize = 1_024;
 
-/// One subscriber of a node, with its saved cursor.
+/// A simulated subscriber of one node, with its saved cursor.
 #[derive(Debug, Default)]
 pub struct Subscriber {
     store: Option<StoreId>,
     cursor: Position,
     received: BTreeSet<ChangeId>,
-    /// Events that came in another order than that of their positions.
+    /// Number of events received out of position order.
     out_of_order: u64,
-    /// Cursors that the store no longer knew, and that were told so.
+    /// Number of times that the cursor was reset because the store no longer recognised it.
     pub resets: u64,
 }
 
 impl Subscriber {
-    /// Events come as its node tells them.
+    /// Receives events that the node emitted, and advances the cursor.
     pub fn receive(&mut self, events: &[StoredEvent]) {
         for event in events {
             self.out_of_order += u64::from(event.position <= self.cursor);
@@ -34,11 +33,12 @@ impl Subscriber {
         }
     }
 
-    /// Its node has started, and it reads on from its cursor. A store that was replaced no longer knows the cursor and says
-    /// so.
+    /// Resumes from the saved cursor after the node has started. Starts again from the beginning if the store was
+    /// replaced and no longer recognises the cursor.
     ///
     /// # Panics
-    /// If the store cannot be read.
+    ///
+    /// Panics if the store cannot be read.
     pub fn resume(&mut self, store: Option<StoreId>, core: &NodeCore) {
         let end = core.views().reader.last_position().expect("an in-memory store is readable");
         if self.store.is_some() && (self.store != store || self.cursor > end) {
@@ -55,14 +55,14 @@ impl Subscriber {
         }
     }
 
-    /// A mistake to be caught: what lies between the cursor and the end is left out.
+    /// Moves the cursor to the end of the stream without reading the events in between (an injected bug).
     pub fn skip(&mut self, store: Option<StoreId>, core: &NodeCore) {
         self.store = store;
         self.cursor = core.views().reader.last_position().expect("an in-memory store is readable");
     }
 }
 
-/// What subscribers did not get, or got in another order than it was stored in.
+/// Reports events that a subscriber missed or received out of order.
 #[must_use]
 pub fn check(world: &World) -> Vec<String> {
     let mut violations = Vec::new();
@@ -73,7 +73,7 @@ pub fn check(world: &World) -> Vec<String> {
                 subscriber.out_of_order
             ));
         }
-        // What waits for a repair is told after it.
+        // Events that depend on a corrupt row are emitted only after its repair.
         let is_intact = node.disk.unreadable.is_empty() && !node.disk.has_corrupt_index;
         let is_idle = node.outputs.is_none() && is_intact;
         if !world.setup.views || !node.core.as_ref().is_some_and(|core| is_idle && core.is_caught_up()) {

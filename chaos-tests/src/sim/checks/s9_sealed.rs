@@ -1,5 +1,7 @@
-//! S9: a node shows a sealed record if its keys open it and not otherwise, just as its entries say, in whatever order these
-//! came; and its disk tells nothing of it.
+//! S9: sealed records stay confidential.
+//!
+//! A node shows a sealed record if and only if its keys decrypt it. The view matches the entries regardless of their
+//! arrival order, and the disk contains no plaintext of the record.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,7 +19,7 @@ use crate::sim::changes::DecodedChange;
 use crate::sim::node::Node;
 use crate::sim::world::World;
 
-/// What running nodes show of sealed records otherwise than they must.
+/// Reports running nodes that show the wrong sealed records or store one in plaintext.
 #[must_use]
 pub fn check(world: &World) -> Vec<String> {
     let mut violations = Vec::new();
@@ -40,10 +42,11 @@ pub fn check(world: &World) -> Vec<String> {
     violations
 }
 
-/// The sealed records that a node lists.
+/// Returns the sealed records that a node lists.
 ///
 /// # Errors
-/// Its store cannot be read.
+///
+/// Fails if the store cannot be read.
 pub fn sealed_records(views: &Views) -> anyhow::Result<BTreeMap<RecordId, View>> {
     let (snapshot, mut records) = (views.reader.snapshot()?, BTreeMap::new());
     for row in Listing::load(views)?.oldest_first(None).filter(|row| row.summary.is_sealed) {
@@ -52,7 +55,7 @@ pub fn sealed_records(views: &Views) -> anyhow::Result<BTreeMap<RecordId, View>>
     Ok(records)
 }
 
-/// Reads the store as a thief without the key would.
+/// Returns whether an attacker who has the store but no keys can read a view, document or summary of any of `records`.
 fn has_plaintext_on_disk(views: &Views, records: &BTreeMap<RecordId, View>) -> anyhow::Result<bool> {
     let snapshot = views.reader.snapshot()?;
     let keyless = Views::new(views.reader.clone(), Arc::new(Origins::load(&snapshot)?));
@@ -72,10 +75,11 @@ fn has_plaintext_on_disk(views: &Views, records: &BTreeMap<RecordId, View>) -> a
     Ok(is_exposed)
 }
 
-/// The sealed records that all of a node's entries make, taken at once.
+/// Computes the expected sealed records from all of a node's entries at once, independently of the projector.
 fn expected(node: &Node) -> BTreeMap<RecordId, View> {
     let (disk, keys, mut packer) = (node.disk.durable(), node.site.sealing_keys(), Packer::new());
     let mut entries = disk.all();
+    // The first entry of a sealed log carries its wrapped key, so it must be processed before the others.
     entries.sort_by_key(|entry| entry.header().seq);
     let mut logs = BTreeMap::new();
     let mut records: BTreeMap<RecordId, Vec<DecodedChange>> = BTreeMap::new();

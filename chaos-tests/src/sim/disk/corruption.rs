@@ -1,4 +1,4 @@
-//! What a bad disk does to what it holds: rows that can no longer be read, and writes that it only claimed.
+//! Disk faults: bit rot that makes rows unreadable, and syncs that are acknowledged but not performed.
 
 use std::collections::BTreeSet;
 
@@ -10,17 +10,17 @@ use vatra_store::{Fence, FenceState, MemoryDisk, Space, Store};
 use crate::sim::disk::{Disk, Image};
 use crate::sim::rng::SimRng;
 
-/// What follows from entries, and readers are answered from.
+/// The key spaces that are derived from entries and serve reads.
 pub(crate) const INDEX: [Space; 5] = [Space::Documents, Space::History, Space::Ids, Space::Recent, Space::Stream];
 
 impl Disk {
-    /// A bit of the row of an entry turns over.
+    /// Flips one bit in the row of an entry.
     pub(crate) fn flip(&mut self, (log, seq): (LogId, u64), bit: usize) {
         self.unreadable.insert((log, seq));
         self.rows.flip_entry(log, Seq(seq), bit);
     }
 
-    /// A bit of a row that follows from entries turns over; `false` if there is none.
+    /// Flips a random bit in a random derived row. Returns `false` if there is no such row.
     pub(crate) fn flip_index(&mut self, rng: &mut SimRng) -> bool {
         let rows = |space: Space| self.rows.keys(space).into_iter().map(move |key| (space, key));
         let mut all: Vec<_> = INDEX.into_iter().flat_map(rows).collect();
@@ -32,7 +32,8 @@ impl Disk {
         self.rows.flip_bit(space, &key, rng.below(1 << 20) as usize)
     }
 
-    /// These entries are held no longer, and their logs end before the first of them.
+    /// Removes entries from the durable contents, and moves the head of each log back to before its first removed
+    /// entry.
     pub(crate) fn remove_entries(&mut self, slots: &BTreeSet<(LogId, u64)>) {
         for slot in slots {
             self.durable.entries.remove(slot);
@@ -46,10 +47,11 @@ impl Disk {
         }
     }
 
-    /// Makes the store anew from what can be read of it, as a node does, and `vatra fsck --repair`.
+    /// Rebuilds the store from its readable rows, as a node and `vatra fsck --repair` do.
     ///
     /// # Panics
-    /// If that fails: a disk in memory can be read and has room.
+    ///
+    /// Panics if the rebuild fails, which an in-memory disk cannot cause.
     pub(crate) fn repair(&mut self, owner: StoreOwner<'_>, now: WallMs) {
         let rows = MemoryDisk::new();
         let mut store = Store::open_memory(&rows).expect("an in-memory disk can be opened");
@@ -60,7 +62,7 @@ impl Disk {
         self.has_corrupt_index = false;
     }
 
-    /// Whether nothing beside a store shows that this image is not the one that ran last.
+    /// Returns whether the fence would fail to reveal that `image` is not the store that ran last.
     #[must_use]
     pub fn hides_rollback(&self, image: &Image) -> bool {
         let fence = Fence::load_memory(&self.fence);
@@ -68,15 +70,17 @@ impl Disk {
         image.incarnation.is_some_and(|stored| mark.incarnation == stored.number && mark.starts <= stored.boot)
     }
 
-    /// From now on the disk says that it has written what it keeps in its memory only; what is durable so far is.
-    /// `false` if it lied already.
+    /// Makes the disk acknowledge syncs while it keeps the data in its volatile cache. Data that is already durable
+    /// stays durable.
+    ///
+    /// Returns `false` if the disk was already lying.
     pub fn start_lying(&mut self) -> bool {
         let is_new = self.platter.is_none();
         self.platter.get_or_insert_with(|| self.durable.clone());
         is_new
     }
 
-    /// The disk writes out what it only claimed to have written.
+    /// Flushes the falsely acknowledged writes and makes syncs reliable again.
     pub fn stop_lying(&mut self) {
         self.platter = None;
         self.claimed.clear();
@@ -85,18 +89,19 @@ impl Disk {
         }
     }
 
-    /// What is on the disk in truth, if that is not what it claims; asked for when power is lost.
+    /// Takes the really durable contents of a lying disk after a power loss. Returns `None` if the disk was not lying.
     pub fn take_platter(&mut self) -> Option<Image> {
         self.platter.take()
     }
 
-    /// Puts the truth in the place of what the disk claimed.
+    /// Replaces the contents that the disk claimed to have with the `actual` ones.
     pub fn revert_to(&mut self, actual: Image) {
         self.set_durable(actual);
     }
 
-    /// The engine opens the store and drops a batch of which only a part is there; `true` if there was one. One that
-    /// believes what it finds is a planted mistake.
+    /// Simulates the engine's recovery, which discards a torn batch. Returns `true` if there was one.
+    ///
+    /// With the injected bug `TornBatchAccepted`, half of the batch's entries are applied instead.
     pub(crate) fn open(&mut self) -> bool {
         let Some(torn) = self.torn.take() else { return false };
         if self.accepts_torn_batches {

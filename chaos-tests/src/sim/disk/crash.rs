@@ -1,29 +1,30 @@
-//! What a loss of power leaves of batches that were not synced.
+//! Power-loss model: decides which unsynced batches survive a crash.
 
 use crate::sim::disk::Disk;
 
-/// What a crash finds on disk of what was not synced.
+/// The unsynced data that survives a crash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Keep {
-    /// The batch being written had just been synced, and nobody was told.
+    /// The batch in progress survives: its sync completed, but the node never learned of that.
     Unsynced,
-    /// Nothing.
+    /// No unsynced data survives.
     Nothing,
-    /// The first batches, of which this number decides how many, and a part of the next one.
+    /// A prefix of the unsynced batches survives, and the next batch is torn. The value, modulo the number of batches,
+    /// is the length of the prefix.
     Torn(u64),
 }
 
-/// What a crash took.
+/// The data that a crash destroyed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CrashLoss {
-    /// Batches being written that are not there.
+    /// Number of batches in progress that were lost.
     pub batches: u64,
-    /// Batches of which a part is there.
+    /// Number of batches that were partly written.
     pub torn: u64,
 }
 
 impl Disk {
-    /// The machine loses power. What is being written is there or not, or a part of it; says what was lost.
+    /// Simulates a power loss, in which the batch in progress survives, is lost or is torn. Returns the loss.
     pub fn crash(&mut self, keep: Keep) -> CrashLoss {
         let being_written = self.unsynced.take();
         let is_written = being_written.is_some();
@@ -42,7 +43,7 @@ impl Disk {
                 let kept = usize::try_from(number % at_risk.len().max(1) as u64).unwrap_or(0);
                 let mut in_order = at_risk.into_iter();
                 for (batch, commits) in in_order.by_ref().take(kept) {
-                    // Only a disk that lies has more than one: the others are in its platter now.
+                    // Only a lying disk has several unsynced batches. Those that survive are now really durable.
                     self.platter.iter_mut().for_each(|platter| platter.apply(&batch));
                     kept_commits = commits;
                 }

@@ -1,4 +1,4 @@
-//! Entries that a hostile key signs by hand, past the core that would not.
+//! Attacks with crafted entries, which a hostile key signs directly because its core would never produce them.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ use crate::sim::workload;
 use crate::sim::world::World;
 use crate::sim::world::driver::lane_of;
 
-/// Where an entry by hand stands.
+/// Header fields of the next crafted entry.
 struct NextEntry {
     log: LogId,
     seq: u64,
@@ -28,7 +28,8 @@ struct NextEntry {
 }
 
 impl World {
-    /// The place after the newest entry of a node's own log, or after the last one it made by hand.
+    /// Returns the header fields that follow the head of the node's own log, or its last crafted entry if that is
+    /// newer.
     fn next_own_entry(&self, node: usize, hostile: &HostileNode) -> NextEntry {
         let replica = self.nodes[node].replica().expect("only a running node acts");
         let log = replica.own_log();
@@ -77,7 +78,7 @@ impl World {
         Arc::new(entry)
     }
 
-    /// Sends whatever it is, unasked and unchecked.
+    /// Sends `message` directly, bypassing the replica and the durability check.
     pub(super) fn send_raw(&mut self, node: usize, to: usize, lane: usize, message: Message) {
         let frame = self.encode(message);
         self.send_frame(node, to, lane, frame);
@@ -96,7 +97,7 @@ impl World {
         }
     }
 
-    /// Two entries for one place, one to each half of the peers.
+    /// Signs two entries with the same sequence number and sends each to half of the peers.
     pub(super) fn equivocate(&mut self, node: usize, hostile: &mut HostileNode) {
         let next = self.next_own_entry(node, hostile);
         let both = [0, 1].map(|_| {
@@ -109,13 +110,14 @@ impl World {
         hostile.last = Some(both[0].clone());
     }
 
-    /// A few entries that leave the log at a place in its past, all to one peer.
+    /// Forks the node's log at a random earlier sequence number and sends the new branch to one peer.
     pub(super) fn fork_chain(&mut self, node: usize, hostile: &mut HostileNode) {
         let own = self.next_own_entry(node, hostile);
         let from = hostile.rng.below(own.seq);
         let disk = self.nodes[node].disk.durable();
         let before = from.checked_sub(1).and_then(|seq| disk.hash(own.log, seq));
         let mut next = NextEntry { log: own.log, seq: from, prev: before.unwrap_or(EntryHash::ZERO), hlc: own.hlc };
+        // Give up if the predecessor is not stored, because only the first entry may have a zero `prev`.
         if (next.seq == 0) != (next.prev == EntryHash::ZERO) {
             return;
         }
@@ -132,7 +134,7 @@ impl World {
         self.send_crafted_entries(node, peer, &plain);
     }
 
-    /// An entry so many places beyond the end of its log.
+    /// Sends an entry `by` sequence numbers beyond the head of the node's log.
     pub(super) fn jump(&mut self, node: usize, hostile: &mut HostileNode, by: u64) {
         let own = self.next_own_entry(node, hostile);
         let prev = EntryHash([hostile.rng.below(256) as u8; 32]);
@@ -142,7 +144,7 @@ impl World {
         self.send_to_all(node, &[entry]);
     }
 
-    /// An edit of its own record that rests on nothing that exists.
+    /// Sends an edit whose record and dependency do not exist.
     pub(super) fn send_missing_deps(&mut self, node: usize, hostile: &mut HostileNode) {
         let record = RecordId(hostile.rng.nonce());
         let deps = vec![ChangeId(hostile.rng.nonce())];
@@ -150,7 +152,7 @@ impl World {
         self.append(node, hostile, vec![Change::Edit(edit).encode()], None);
     }
 
-    /// An edit of somebody else's alert in its own log, and an entry in somebody else's log.
+    /// Sends an edit of a random known record in the node's own log, and an entry in another node's log.
     pub(super) fn write_others(&mut self, node: usize, hostile: &mut HostileNode) {
         let victims = self.nodes[node].oracle.ids();
         if let Some(record) = hostile.rng.pick(&victims).copied() {
@@ -185,7 +187,7 @@ impl World {
             class: Class::Routine,
             expires_hours: 0,
         };
-        // Not in the ledger: whoever keeps it is caught.
+        // The entry is not added to the ledger, so the S3 checker reports any node that stores it.
         let entry = Entry::sign(&draft, vec![change], &hostile.secret).expect("the change is within the size limit");
         let runs = Run::of(&[entry.entry()]).into_iter().collect();
         for peer in self.peers_of(node) {
@@ -194,14 +196,14 @@ impl World {
         }
     }
 
-    /// Entries with stamps that no clock shows.
+    /// Sends an entry with the highest or a near-zero HLC timestamp.
     pub(super) fn lie_about_time(&mut self, node: usize, hostile: &mut HostileNode) {
         let hlc = if hostile.rng.permille(500) { Hlc(u64::MAX) } else { Hlc(1) };
         let change = self.craft_alert(node, hostile);
         self.append(node, hostile, vec![change], Some(hlc));
     }
 
-    /// Old entries of everybody, once more.
+    /// Resends five random stored entries of any origin.
     pub(super) fn replay(&mut self, node: usize, hostile: &mut HostileNode) {
         let entries: Vec<_> = self.nodes[node].disk.durable().entries.values().cloned().collect();
         for _ in 0..5 {
@@ -212,7 +214,7 @@ impl World {
         }
     }
 
-    /// Many valid entries at once.
+    /// Sends a burst of valid entries.
     pub(super) fn flood(&mut self, node: usize, hostile: &mut HostileNode) {
         for _ in 0..FLOOD_ENTRIES {
             let change = self.craft_alert(node, hostile);
@@ -220,7 +222,7 @@ impl World {
         }
     }
 
-    /// A valid entry, whether it may write or not.
+    /// Sends a valid entry, whether or not the node is still authorised to write.
     pub(super) fn keep_writing(&mut self, node: usize, hostile: &mut HostileNode) {
         let change = self.craft_alert(node, hostile);
         self.append(node, hostile, vec![change], None);
@@ -234,7 +236,7 @@ impl World {
         self.send_to_all(node, &[entry]);
     }
 
-    /// All logs that it holds, described as its own member's.
+    /// Sends descriptors that attribute every stored log to the node's own member.
     pub(super) fn claim_nodes(&mut self, node: usize) {
         let rows = self.nodes[node].disk.durable().logs.values();
         let mut frame =
@@ -245,7 +247,7 @@ impl World {
         }
     }
 
-    /// Others' logs in a frame become its own member's.
+    /// Replaces the certificates of other nodes in `frame` with certificates issued by the attacker's member.
     fn claim(&mut self, node: usize, frame: &mut EntriesFrame) {
         let (member, own) = (self.nodes[node].site.member, self.nodes[node].key());
         let is_connected = u64::from(self.has_connected_peer(node));
@@ -259,14 +261,14 @@ impl World {
         }
     }
 
-    /// A hostile node passes others' logs on as its own member's.
+    /// Attributes the relayed logs in `frame` to the sender's member, if `node` performs `Act::ClaimNodes`.
     pub(crate) fn rewrite_owners(&mut self, node: usize, frame: &mut EntriesFrame) {
         if self.hostile.get(&node).is_some_and(|hostile| hostile.acts.contains(&Act::ClaimNodes)) {
             self.claim(node, frame);
         }
     }
 
-    /// Entries past the limits, signed like good ones.
+    /// Sends a correctly signed entry with an oversized change, too many changes or no changes.
     pub(super) fn send_oversized(&mut self, node: usize, hostile: &mut HostileNode) {
         let own = self.next_own_entry(node, hostile);
         let changes = match hostile.rng.below(3) {
@@ -300,7 +302,8 @@ impl World {
         }
     }
 
-    /// Descriptors whose certificate was signed by the node itself, or is another member's.
+    /// Sends a log descriptor whose certificate names a random member and is signed with the node's key instead of a
+    /// root key.
     pub(super) fn send_wrong_certificates(&mut self, node: usize, hostile: &mut HostileNode) {
         let mut certificate = self.nodes[node].site.certificate.certificate().clone();
         let others: Vec<_> = self.federation.charter().current().members.iter().map(|member| member.code).collect();

@@ -1,5 +1,4 @@
-//! What a hostile node says that is not an entry: frames that are no messages, heights and heads that nobody holds,
-//! requests for everything.
+//! Attacks with messages other than entries: malformed frames, false heights and heads, and unbounded requests.
 
 use vatra_model::wire::{EntriesFrame, FrontierDigest, Message, Run, RunEntry, Want, WantClasses};
 use vatra_model::{EntryHash, LogId};
@@ -9,7 +8,7 @@ use crate::sim::network::{CONTROL, Frame, LANES};
 use crate::sim::world::World;
 
 impl World {
-    /// Bytes that are no frame, and messages with parts that cannot be.
+    /// Sends random bytes, a truncated frame and messages with invalid fields.
     pub(super) fn send_malformed(&mut self, node: usize, hostile: &mut HostileNode) {
         let mut noise = vec![0; hostile.rng.between(0, 300) as usize];
         noise.iter_mut().for_each(|byte| *byte = hostile.rng.below(256) as u8);
@@ -44,7 +43,7 @@ impl World {
         self.nodes[node].disk.durable().logs.keys().copied().collect()
     }
 
-    /// Heights that nobody can hold, of every log and of logs that do not exist.
+    /// Advertises impossible heights for every known log and for nonexistent logs.
     pub(super) fn claim_everything(&mut self, node: usize, hostile: &mut HostileNode) {
         let mut heights: Vec<(LogId, u64)> =
             self.known_logs(node).into_iter().map(|log| (log, u64::MAX - hostile.rng.below(100))).collect();
@@ -54,7 +53,7 @@ impl World {
         }
     }
 
-    /// Heads of others' logs that nobody signed.
+    /// Advertises log heads that no origin signed.
     pub(super) fn invent_heads(&mut self, node: usize, hostile: &mut HostileNode) {
         let heads = |row: &vatra_replica::LogRow| row.head.height;
         let disk = self.nodes[node].disk.durable();
@@ -67,7 +66,7 @@ impl World {
         }
     }
 
-    /// Everything of every log, with the largest budget.
+    /// Requests the full range of every log with the maximum budget.
     pub(super) fn request_everything(&mut self, node: usize, hostile: &mut HostileNode) {
         for log in self.known_logs(node) {
             for peer in self.peers_of(node) {

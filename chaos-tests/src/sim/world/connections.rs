@@ -1,4 +1,4 @@
-//! Connections: how they come up, carry frames, go silent, end and are dialled again.
+//! Connection life cycle: dialling, handshake, frame delivery, idle timeout and redialling.
 
 use vatra_replica::{Cost, Input};
 
@@ -7,13 +7,13 @@ use crate::sim::network::{Frame, InFlight, Pipe};
 use crate::sim::world::links::{Cause, Link};
 use crate::sim::world::{Event, World};
 
-/// Silence after which a link is given up, in microseconds; up to as much again is added by chance.
+/// Minimum and maximum idle timeout of a connection, in microseconds.
 const IDLE_TIMEOUT_US: (u64, u64) = (2_200_000, 2_800_000);
-/// Time before a dial, in microseconds.
+/// Minimum and maximum delay before a redial, in microseconds.
 const DIAL_US: (u64, u64) = (250_000, 2_000_000);
-/// When the mesh has measured a round trip, in microseconds after the link came up.
+/// Time from connection setup to the first round-trip measurement, in microseconds.
 const RTT_MEASUREMENT_US: u64 = 300_000;
-/// Pushes repeated after a reconnection.
+/// Maximum number of pushes duplicated after a reconnection.
 const REPEATED_MAX: usize = 20;
 
 fn end(node: usize, peer: usize) -> usize {
@@ -34,22 +34,23 @@ impl World {
         &mut link.pipes[end(from, to)]
     }
 
-    /// Whether a node thinks that its link is up.
+    /// Returns whether `node` considers its connection to `peer` up.
     #[must_use]
     pub fn is_up(&self, node: usize, peer: usize) -> bool {
         self.link(node, peer).is_some_and(|link| link.up[end(node, peer)])
     }
 
-    /// Whether two nodes may be connected.
+    /// Returns whether the topology has a link between `a` and `b`.
     #[must_use]
     pub fn is_linked(&self, a: usize, b: usize) -> bool {
         self.link(a, b).is_some()
     }
 
-    /// The one-way delay of a line, without its jitter, in microseconds.
+    /// Returns the one-way delay from `from` to `to` without jitter, in microseconds.
     ///
     /// # Panics
-    /// If the nodes are not linked.
+    ///
+    /// Panics if the nodes are not linked.
     #[must_use]
     pub fn delay_us(&self, from: usize, to: usize) -> u64 {
         self.link(from, to).expect("the nodes are linked").pipes[end(from, to)].shape.delay_us
@@ -89,7 +90,7 @@ impl World {
         }
         for (node, peer) in [(a, b), (b, a)] {
             if self.is_up(node, peer) {
-                // The other end came back before this one had noticed that it was gone.
+                // The peer reconnected before this end noticed that the old connection was dead.
                 self.close_connection(node, peer);
                 self.drain();
             }
@@ -107,8 +108,10 @@ impl World {
         self.schedule(now + there + back, Event::Up { node: a, peer: b, number });
     }
 
-    /// Whether TLS lets a peer in: its certificate is known under the charter in force. Nodes of another
-    /// federation are let in, to see that the core refuses them too.
+    /// Returns whether the TLS handshake admits `peer`, which requires a certificate that is valid under the charter in
+    /// force.
+    ///
+    /// Nodes of another federation are admitted deliberately, to test that the core also rejects them.
     fn is_admitted(&self, node: usize, peer: usize) -> bool {
         let (ours, theirs) = (&self.nodes[node].site, &self.nodes[peer].site);
         let known = |replica: &vatra_replica::Replica| replica.trust().node(&theirs.key).is_some();
@@ -141,7 +144,7 @@ impl World {
         self.schedule(self.now_us + RTT_MEASUREMENT_US, Event::RttMeasured { node, peer, number });
     }
 
-    /// After a reconnection some of what was pushed before comes again.
+    /// Randomly resends recent pushes after a reconnection, to simulate duplicate delivery.
     fn repeat_pushes(&mut self, node: usize, peer: usize) {
         let before = self.nodes[node].pushed.remove(&peer).unwrap_or_default();
         let duplicate_permille = self.pipe(node, peer).shape.duplicate_permille;
@@ -164,7 +167,7 @@ impl World {
         }
     }
 
-    /// A line was cut, or the node at its end is gone: the other end notices after a while.
+    /// Schedules the idle timeout by which `node` notices that its link was cut or that `peer` has stopped.
     pub(crate) fn schedule_idle_timeout(&mut self, node: usize, peer: usize) {
         let timeout_us = self.random_idle_timeout();
         let Some(link) = self.link(node, peer) else { return };
@@ -191,8 +194,9 @@ impl World {
         }
     }
 
-    /// What a link costs from now on; `None` = as usual. Nodes go by what a link cost when it came up, so one that
-    /// costs something else is made anew.
+    /// Sets the cost class of a link, or restores the default if `cost` is `None`.
+    ///
+    /// Nodes read the cost when a connection comes up, so a change closes the current connection.
     pub(crate) fn set_cost(&mut self, a: usize, b: usize, cost: Option<Cost>) {
         let default_cost = self.setup.cost;
         let Some(link) = self.link_mut(a, b) else { return };
@@ -206,7 +210,7 @@ impl World {
         }
     }
 
-    /// One end gives the connection up; the other hears of it if the line works.
+    /// Closes the connection at `node`. The peer learns of it after one link delay, or by timeout if the link is cut.
     pub(crate) fn close_connection(&mut self, node: usize, peer: usize) {
         let Some(link) = self.link_mut(node, peer) else { return };
         link.up[end(node, peer)] = false;
@@ -233,7 +237,7 @@ impl World {
         }
     }
 
-    /// A process has ended, and its end of a connection with it; the other end notices after a while.
+    /// Drops the connection of a process that has exited. The peer notices by timeout.
     pub(crate) fn drop_connection_on_exit(&mut self, node: usize, peer: usize) {
         let Some(link) = self.link_mut(node, peer) else { return };
         if link.up != [false; 2] {
@@ -244,7 +248,7 @@ impl World {
         self.schedule_idle_timeout(peer, node);
     }
 
-    /// What waits at one end of a connection is lost with it.
+    /// Discards the frames that `node` has queued for `peer` and counts them as lost.
     fn discard_queued(&mut self, node: usize, peer: usize) {
         let Some(link) = self.link_mut(node, peer) else { return };
         let pipe = &mut link.pipes[end(node, peer)];
@@ -254,7 +258,7 @@ impl World {
         self.tally.lost += waiting;
     }
 
-    /// Queues a frame; `false` if the lane is full or the link is down.
+    /// Queues a frame. Returns `false` if the lane is full or the connection is down.
     pub(crate) fn send_frame(&mut self, from: usize, to: usize, lane: usize, frame: Frame) -> bool {
         if !self.is_up(from, to) {
             return false;
@@ -299,11 +303,11 @@ impl World {
         let current = self.link(from, to).is_some_and(|link| link.number == number);
         let handshake_end = self.link(from, to).map_or(0, |link| link.handshake_until[end(to, from)]);
         if current && !self.is_up(to, from) && self.now_us < handshake_end {
-            // The line became faster meanwhile: what it carries is not read before the connection is there.
+            // The link became faster during the handshake. Delay the frame until the connection is up.
             return self.schedule(handshake_end + 1, Event::Arrive { from, to, number, in_flight });
         }
         if current && self.nodes[to].is_paused {
-            // Even that the connection is there may have to wait.
+            // Defer before checking the connection, because the event that brings it up may be deferred too.
             return self.nodes[to].deferred.push(Event::Arrive { from, to, number, in_flight });
         }
         if !current || !self.is_up(to, from) {

@@ -1,4 +1,4 @@
-//! What a test does to a world: publish, cut, heal, crash, start, fill, put back.
+//! The test interface of a world: writes, link cuts, crashes, restarts, full disks, restores and convergence checks.
 
 use vatra_model::Class;
 use vatra_model::schema::enums::Tlp;
@@ -16,18 +16,18 @@ use crate::sim::world::World;
 use crate::sim::world::faults::DISK_GRACE_US;
 
 impl World {
-    /// Keeps everything that happens from now on, for people to read.
+    /// Records all subsequent events in an event log.
     pub fn enable_event_log(&mut self) {
         self.history.log = Some(crate::sim::event_log::EventLog::default());
     }
 
-    /// What happened, if it was kept.
+    /// Returns the event log, if it is enabled.
     #[must_use]
     pub fn event_log(&self) -> Option<&crate::sim::event_log::EventLog> {
         self.history.log.as_ref()
     }
 
-    /// Somebody at a node publishes an alert of a class.
+    /// Publishes a new alert of `class` at `node`.
     pub fn publish(&mut self, node: usize, class: Class) {
         let member = self.nodes[node].site.member;
         self.op_count += 1;
@@ -35,7 +35,7 @@ impl World {
         self.publish_op(node, op);
     }
 
-    /// Somebody at a node does something.
+    /// Performs a random write at `node`: a new alert, an edit or a response.
     pub fn work(&mut self, node: usize) {
         self.op_count += 1;
         let member = self.nodes[node].site.member;
@@ -44,7 +44,7 @@ impl World {
         self.publish_op(node, op);
     }
 
-    /// Somewhere somebody does something.
+    /// Performs a random write at a random running honest node.
     pub fn work_anywhere(&mut self) {
         let running: Vec<usize> =
             (0..self.nodes.len()).filter(|node| self.nodes[*node].is_running() && self.is_honest(*node)).collect();
@@ -53,7 +53,7 @@ impl World {
         }
     }
 
-    /// Somebody at a node does this.
+    /// Submits `op` to node `index`. Does nothing if the node is down or paused.
     pub fn publish_op(&mut self, index: usize, op: LocalOp) {
         let node = &mut self.nodes[index];
         if !node.is_running() {
@@ -68,7 +68,8 @@ impl World {
         self.drain();
     }
 
-    /// So many deeds anywhere, each after a while of up to so many milliseconds.
+    /// Performs `count` random writes at random nodes, each followed by a random pause of up to `pause_ms_max`
+    /// milliseconds.
     pub fn work_for(&mut self, count: u64, pause_ms_max: u64) {
         for _ in 0..count {
             self.work_anywhere();
@@ -77,7 +78,7 @@ impl World {
         }
     }
 
-    /// Nothing gets from one node to another.
+    /// Cuts the link from `from` to `to`, in that direction only.
     pub fn cut_one_way(&mut self, from: usize, to: usize) {
         if self.link(from, to).is_some() {
             self.pipe(from, to).cut();
@@ -85,13 +86,13 @@ impl World {
         }
     }
 
-    /// Nothing gets through between two nodes.
+    /// Cuts the link between two nodes in both directions.
     pub fn cut(&mut self, a: usize, b: usize) {
         self.cut_one_way(a, b);
         self.cut_one_way(b, a);
     }
 
-    /// The line between two nodes works again, both ways.
+    /// Heals the link between two nodes in both directions.
     pub fn heal(&mut self, a: usize, b: usize) {
         if self.link(a, b).is_none() {
             return;
@@ -100,7 +101,7 @@ impl World {
         self.heal_pipe(b, a);
     }
 
-    /// Nothing gets through between these nodes and all others.
+    /// Partitions the nodes in `inside` from all other nodes.
     pub fn isolate(&mut self, inside: &[usize]) {
         for (a, b) in self.links.pairs() {
             if inside.contains(&a) != inside.contains(&b) {
@@ -109,20 +110,20 @@ impl World {
         }
     }
 
-    /// All lines work again.
+    /// Heals all links.
     pub fn heal_all(&mut self) {
         for (a, b) in self.links.pairs() {
             self.heal(a, b);
         }
     }
 
-    /// Makes the line between two nodes another one, in both directions.
+    /// Sets the shape of the link between two nodes in both directions.
     pub fn reshape(&mut self, a: usize, b: usize, shape: Shape) {
         self.pipe(a, b).shape = shape;
         self.pipe(b, a).shape = shape;
     }
 
-    /// A node loses power.
+    /// Simulates a power loss at `node`. `keep` selects the unsynced data that survives.
     pub fn crash(&mut self, node: usize, keep: Keep) {
         if self.nodes[node].core.is_none() {
             return;
@@ -142,19 +143,19 @@ impl World {
         }
     }
 
-    /// A node loses power; chance decides about the batch being written.
+    /// Simulates a power loss in which the batch in progress survives with a probability of 50%.
     pub fn crash_randomly(&mut self, node: usize) {
         let keep = if self.fault_rng.permille(500) { Keep::Unsynced } else { Keep::Nothing };
         self.crash(node, keep);
     }
 
-    /// A node loses power in the middle of a write: a part of what was not synced is on its disk.
+    /// Simulates a power loss during a write, which leaves a torn batch on the disk.
     pub fn crash_with_torn_write(&mut self, node: usize) {
         let number = self.fault_rng.below(u64::MAX);
         self.crash(node, Keep::Torn(number));
     }
 
-    /// A node starts from its disk.
+    /// Starts `node` from its disk and runs the startup checks. Does nothing if its process is alive.
     pub fn start(&mut self, node: usize) {
         if self.nodes[node].core.is_some() {
             return;
@@ -163,7 +164,7 @@ impl World {
         self.monitor.recoveries[node].start(self.now_us);
         let is_torn = self.nodes[node].disk.open();
         self.tally.count_faults("torn_writes_found", u64::from(is_torn));
-        // Operators put the certificates of those beside the configuration that a node links with.
+        // Operators configure each node with the certificates of its direct peers.
         let linked = self.peers_of(node).into_iter().map(|peer| self.nodes[peer].site.certificate.clone()).collect();
         if let Err(error) = self.nodes[node].start(self.now_us, &self.setup, linked) {
             return self.violation(format!("node {node} failed to start: {error:#} (L4)"));
@@ -182,24 +183,26 @@ impl World {
         self.check_startup_scrub(node);
     }
 
-    /// Puts an old copy of its store in place of a stopped node's; what it had acknowledged since may be gone.
+    /// Restores the store of a stopped node from `backup`. Writes acknowledged after the backup may be lost.
     ///
     /// # Panics
-    /// If the node runs.
+    ///
+    /// Panics if the node is running.
     pub fn restore(&mut self, node: usize, backup: Backup) {
         self.replace_disk(node, backup, false);
     }
 
-    /// The same, but the fence is the old one too, as after a return to a snapshot of the whole machine: nothing on
-    /// this node shows that it is old.
+    /// Restores both the store and the fence of a stopped node, as when a host reverts to a snapshot. The node cannot
+    /// detect the rollback locally.
     ///
     /// # Panics
-    /// If the node runs.
+    ///
+    /// Panics if the node is running.
     pub fn roll_back(&mut self, node: usize, backup: Backup) {
         self.replace_disk(node, backup, true);
     }
 
-    /// The store of a node turns out to be what its disk wrote in truth.
+    /// Reverts the disk model of `node` to the contents that its lying disk really wrote.
     pub(crate) fn revert_disk(&mut self, node: usize, actual: Image) {
         if !self.has_bug(Bug::WriteErrorIgnored) {
             self.expect_rollback(node, &actual);
@@ -219,15 +222,15 @@ impl World {
         self.drop_unrecoverable();
     }
 
-    /// A stopped node is to hold what this image has. What others hold beyond that must come back; until then this node is
-    /// not held to it.
+    /// Prepares the checkers for a stopped node's store to be replaced by `image`. Lost entries that other nodes store
+    /// must return, but the node is not required to have them until then.
     fn expect_rollback(&mut self, node: usize, image: &Image) {
         assert!(self.nodes[node].core.is_none(), "cannot replace the store of a running node");
         self.tally.count_fault("rollbacks");
         self.mark_recoverable(node, image);
     }
 
-    /// Makes a node's disk full, or gives it room again. The node notices when it next writes.
+    /// Marks the disk of `node` as full or frees it again. The node notices at its next write.
     pub fn fill_disk(&mut self, node: usize, is_full: bool) {
         let was_full = std::mem::replace(&mut self.nodes[node].disk.is_full, is_full);
         self.nodes[node].disk.fail_writes(is_full.then_some(ReadOnlyReason::Full));
@@ -236,37 +239,40 @@ impl World {
         }
     }
 
-    /// An operator gives a node the newest charter.
+    /// Installs the newest charter on `node`, as an operator would.
     pub fn install_charter(&mut self, node: usize) {
         let bytes = self.federation.charter().encode();
         self.inbox.push_back((node, Input::Charter { bytes }));
         self.drain();
     }
 
-    /// Gives a core an input as if the shell had made it.
+    /// Delivers `input` to the core of `node`, as the runtime would.
     pub fn feed(&mut self, node: usize, input: Input) {
         self.inbox.push_back((node, input));
         self.drain();
     }
 
-    /// Whether all running nodes hold the same and nothing waits to be published.
+    /// Returns whether all running honest nodes store the same entries and have no pending writes.
     #[must_use]
     pub fn has_converged(&self) -> bool {
         checks::l2_convergence::all_converged(self)
     }
 
-    /// Runs until all running nodes hold the same; then checks everything.
+    /// Runs until all running honest nodes converge, checks every invariant, and returns the elapsed milliseconds.
     ///
     /// # Panics
-    /// If they do not within the time, or anything was violated: prints the seed and how to replay it.
+    ///
+    /// Panics if the nodes do not converge within `ms_max` or an invariant was violated. The message contains the seed
+    /// and a replay command.
     pub fn converge(&mut self, ms_max: u64) -> u64 {
         let elapsed_ms = self.settle(ms_max);
         self.assert_invariants();
         elapsed_ms.unwrap_or(ms_max)
     }
 
-    /// Runs until all running honest nodes hold the same, and notes what was violated by then; `None` if they do
-    /// not within the time, which is a violation too.
+    /// Runs until all running honest nodes converge, then checks that every acknowledged entry has replicated (S1).
+    ///
+    /// Returns the elapsed milliseconds, or records an L2 violation and returns `None` after `ms_max`.
     pub fn settle(&mut self, ms_max: u64) -> Option<u64> {
         let elapsed_ms = self.run_until(ms_max, World::has_converged);
         if elapsed_ms.is_none() {
@@ -279,11 +285,13 @@ impl World {
         elapsed_ms
     }
 
-    /// Runs until all running honest nodes of a core hold the same, whatever is broken outside it; then checks
-    /// everything.
+    /// Runs until the running honest nodes in the subset `core` converge, regardless of faults outside it. Then checks
+    /// every invariant and returns the elapsed milliseconds.
     ///
     /// # Panics
-    /// If they do not within the time, or anything was violated: prints the seed and how to replay it.
+    ///
+    /// Panics if the nodes do not converge within `ms_max` or an invariant was violated. The message contains the seed
+    /// and a replay command.
     pub fn converge_core(&mut self, core: &[usize], ms_max: u64) -> u64 {
         let inside = |node: usize| core.contains(&node);
         let elapsed_ms = self.run_until(ms_max, |world| checks::l2_convergence::subset_converged(world, inside));
@@ -295,7 +303,7 @@ impl World {
         elapsed_ms.unwrap_or(ms_max)
     }
 
-    /// Everything that was violated until now, what only a look at everything shows included.
+    /// Runs the checkers that scan the whole world, and returns all violations found so far.
     pub fn check_all(&mut self) -> &[String] {
         let violations = checks::all(self);
         for message in violations {
@@ -306,10 +314,11 @@ impl World {
         &self.violations
     }
 
-    /// Checks every invariant that holds at any time.
+    /// Checks every safety invariant.
     ///
     /// # Panics
-    /// If anything was violated: prints the seed and how to replay it.
+    ///
+    /// Panics if any violation was found during the run. The message contains the seed and a replay command.
     pub fn assert_invariants(&mut self) {
         self.check_all();
         if self.violations.is_empty() {
@@ -327,7 +336,7 @@ impl World {
 }
 
 impl World {
-    /// Something goes wrong somewhere, or is repaired.
+    /// Injects or ends one random fault.
     pub fn inject_random_fault(&mut self) {
         let count = self.nodes.len() as u64;
         let [a, b] = [0; 2].map(|_| self.fault_rng.below(count) as usize);
@@ -348,7 +357,8 @@ impl World {
         }
     }
 
-    /// A node that is down gets the copy of its store from an earlier run; one that runs is backed up and restarted.
+    /// Restores `node` from its saved backup, restarting it if it was running. If it has no backup, crashes it, takes
+    /// one and starts it.
     fn back_up_or_restore(&mut self, node: usize) {
         let is_down = self.nodes[node].core.is_none();
         match self.backups.remove(&node) {
@@ -367,7 +377,7 @@ impl World {
         }
     }
 
-    /// Heals, starts and empties everything.
+    /// Heals all links, ends all disk faults, and resumes or starts every node.
     pub fn end_all_faults(&mut self) {
         self.heal_all();
         let all: Vec<usize> = (0..self.nodes.len()).collect();

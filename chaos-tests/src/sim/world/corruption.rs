@@ -1,4 +1,4 @@
-//! Rows that a disk no longer gives back: how they come about, are noticed, and are mended or given up.
+//! Bit rot: injection of corrupt rows, their detection, and their repair or loss.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -15,11 +15,11 @@ use crate::sim::node::ResponseChunk;
 use crate::sim::world::driver::lane_of;
 use crate::sim::world::{Event, World};
 
-/// Time until a node acts on damaged rows that are no entries, in microseconds.
+/// Delay before a node repairs corrupt rows other than entries, in microseconds.
 const REPAIR_AFTER_US: u64 = 1_000_000;
 
 impl World {
-    /// Entries of a node's disk, some chosen by chance, can no longer be read.
+    /// Corrupts up to `rows` random entries on the disk of `node`.
     pub fn flip_bits(&mut self, node: usize, rows: usize) {
         let mut slots: Vec<(LogId, u64)> = self.nodes[node].disk.durable().entries.keys().copied().collect();
         self.fault_rng.shuffle(&mut slots);
@@ -34,7 +34,7 @@ impl World {
         }
     }
 
-    /// The same of rows that follow from entries. The node finds them at its next look through its store.
+    /// Corrupts up to `rows` random derived rows on the disk of `node`. The node detects them at its next scrub.
     pub fn flip_index_bits(&mut self, node: usize, rows: usize) {
         for _ in 0..rows {
             let is_hit = self.nodes[node].disk.flip_index(&mut self.fault_rng);
@@ -42,8 +42,8 @@ impl World {
         }
     }
 
-    /// A node looks through its store and finds what cannot be read. It has entries fetched again; if anything else is
-    /// damaged, it makes its store anew.
+    /// Scrubs the store of `node`. Corrupt entries are fetched again, and any other corruption triggers a rebuild of
+    /// the store.
     pub fn scrub(&mut self, node: usize) {
         let Some(core) = &self.nodes[node].core else { return };
         let reader = &core.views().reader;
@@ -66,7 +66,7 @@ impl World {
         self.drain();
     }
 
-    /// A node that has met damaged rows that are no entries makes its store anew, soon.
+    /// Schedules a rebuild if the node has encountered corrupt rows other than entries.
     pub(crate) fn schedule_repair(&mut self, node: usize) {
         let (run, core) = (self.nodes[node].run, &self.nodes[node].core);
         if core.as_ref().is_some_and(|core| core.views().reader.needs_rebuild()) {
@@ -74,7 +74,7 @@ impl World {
         }
     }
 
-    /// It does so, unless it was started again since.
+    /// Rebuilds the store of `node`, unless its process has stopped or restarted since `run`.
     pub(crate) fn repair_store(&mut self, node: usize, run: u64) {
         if self.nodes[node].run != run || self.nodes[node].core.is_none() {
             return;
@@ -86,10 +86,10 @@ impl World {
         self.rebuild_store(node);
     }
 
-    /// A node stops, makes its store anew from what it can read, and starts again.
+    /// Stops `node`, rebuilds its store from the readable rows, and restarts it.
     fn rebuild_store(&mut self, node: usize) {
         self.crash(node, Keep::Unsynced);
-        // What others hold of the rest comes back.
+        // Unreadable entries are dropped. Catch-up restores those that other nodes store.
         let unreadable = self.nodes[node].disk.unreadable.clone();
         self.drop_rows(node, unreadable);
         let stopped = &mut self.nodes[node];
@@ -107,17 +107,17 @@ impl World {
         self.start(node);
     }
 
-    /// A node reads rows that are damaged: its store tells it so.
+    /// Reads corrupt rows through the node's store, so that the node detects them.
     fn read_corrupt(&mut self, node: usize, slots: &[(LogId, u64)]) {
         let Some(core) = self.nodes[node].core.as_ref().filter(|_| !slots.is_empty()) else { return };
         for (log, seq) in slots {
-            // It is noted where it is read.
+            // The store records the corruption as a side effect of the read.
             let _ = core.views().reader.entry(*log, Seq(*seq));
         }
         self.inbox.push_back((node, Input::Tick));
     }
 
-    /// Answers a request from a node's disk; rows that cannot be read are told and left out.
+    /// Serves a range request from the node's disk. Corrupt rows are omitted and reported to the node.
     pub(crate) fn serve(&mut self, index: usize, to: usize, lane: usize, want: vatra_model::wire::Want) {
         if self.withholds_response(index) {
             return;
@@ -132,7 +132,7 @@ impl World {
         }
     }
 
-    /// The same for strays.
+    /// Serves a request for strays from the node's disk, omitting corrupt rows.
     pub(crate) fn serve_strays(
         &mut self,
         index: usize,
@@ -147,7 +147,8 @@ impl World {
         self.check_response(index, (to, lane), before);
     }
 
-    /// What was just read for an answer was readable; what rots after that was read in time.
+    /// Checks that the chunks queued from index `before` onwards contain no corrupt entry. Corruption after this read
+    /// does not affect them.
     fn check_response(&mut self, index: usize, peer_lane: (usize, usize), before: usize) {
         let node = &self.nodes[index];
         let read = node.serving.get(&peer_lane).into_iter().flat_map(|chunks| chunks.iter().skip(before));
@@ -161,7 +162,8 @@ impl World {
         }
     }
 
-    /// What a start has read and could not: it counts as missing, and peers are asked.
+    /// Removes from the disk model the corrupt entries that the replica treats as missing after a start, and will
+    /// request from peers.
     pub(crate) fn drop_corrupt(&mut self, node: usize) {
         let started = &self.nodes[node];
         let Some(replica) = started.replica() else { return };
@@ -170,10 +172,11 @@ impl World {
         self.drop_rows(node, missing);
     }
 
-    /// Of what cannot be read and no other of these nodes can give, no copy is left: the node starts anew without it.
+    /// Rebuilds the store of `node` if it has corrupt strays, or corrupt entries that no other node in `among` can
+    /// supply.
     pub(crate) fn discard_irreparable(&mut self, node: usize, among: &[usize]) {
         let has = |other: usize, slot: &(LogId, u64)| {
-            // Another branch of a fork is no copy.
+            // An entry on another branch of a fork is not a copy.
             let (own, other) = (&self.nodes[node], &self.nodes[other]);
             let hash = own.disk.durable().hash(slot.0, slot.1);
             other.disk.durable().hash(slot.0, slot.1) == hash && !other.disk.corrupt.contains(slot)
@@ -188,7 +191,7 @@ impl World {
         self.rebuild_store(node);
     }
 
-    /// Rows are gone for good on a disk whose node does not run.
+    /// Permanently removes the entries at `slots` from the disk model of a node that is stopped or starting.
     fn drop_rows(&mut self, node: usize, slots: BTreeSet<(LogId, u64)>) {
         let stored = &self.nodes[node].disk.durable().entries;
         let present: BTreeSet<(LogId, u64)> = slots.iter().filter(|slot| stored.contains_key(slot)).copied().collect();
@@ -202,7 +205,7 @@ impl World {
         self.tally.count_faults("flips_found", present.len() as u64);
         let mut image = self.nodes[node].disk.durable().clone();
         image.entries.retain(|slot, _| !present.contains(slot));
-        // What others hold must come back; what nobody else held is gone with its row.
+        // Entries that other nodes store must be recovered. The others are lost with their rows.
         self.mark_recoverable(node, &image);
         self.nodes[node].disk.remove_entries(&present);
         self.drop_unrecoverable();

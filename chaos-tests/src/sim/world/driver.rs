@@ -1,4 +1,4 @@
-//! What a node does for its core: writes, tells, answers; and what it makes of frames that come in.
+//! The simulated runtime of a node: runs the core's rounds, syncs their batches and executes their outputs.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -19,11 +19,11 @@ use crate::sim::signatures::Fidelity;
 use crate::sim::sizes::packed_bytes;
 use crate::sim::world::{Event, World};
 
-/// After an error an engine takes no writes until it was opened again.
+/// Time for which the engine rejects writes after an I/O error, until it is reopened, in microseconds.
 const REOPEN_US: u64 = 1_000_000;
-/// Pushes that are remembered for each peer.
+/// Maximum number of recent pushes remembered per peer.
 const PUSHED_MAX: usize = 20;
-/// Portions of an answer that may be in a lane's queue at once.
+/// Response chunks are queued in a lane only while it has fewer than this many frames.
 const CHUNKS_QUEUED_MAX: usize = 2;
 
 pub(crate) fn lane_of(class: Class) -> usize {
@@ -31,7 +31,7 @@ pub(crate) fn lane_of(class: Class) -> usize {
 }
 
 impl World {
-    /// A node has its next round, with all that has happened to it.
+    /// Runs one round of the node's core with all its pending inputs.
     pub(crate) fn round(&mut self, index: usize) {
         let inputs = std::mem::take(&mut self.nodes[index].inputs);
         if inputs.iter().any(|input| matches!(input, CoreInput::Replica(Input::LinkUp { .. }))) {
@@ -53,7 +53,7 @@ impl World {
         }
     }
 
-    /// A node goes on with what it left for later.
+    /// Lets the core process its deferred work.
     fn work_on_backlog(&mut self, index: usize) {
         let Some(outputs) = self.run_core(index, "its backlog", NodeCore::work_on_backlog) else { return };
         self.nodes[index].disk.sync();
@@ -61,7 +61,9 @@ impl World {
         self.schedule_repair(index);
     }
 
-    /// Has a core do something, on a disk that may fail; `None` if there is none, or it panicked.
+    /// Runs `work` on the core with write faults injected, and schedules the next tick.
+    ///
+    /// Returns `None` if the node is down or the core panicked. A panic is an O4 violation and crashes the node.
     fn run_core(
         &mut self,
         index: usize,
@@ -97,14 +99,14 @@ impl World {
             }
             Err(panic) => {
                 self.violation(o4_no_panic::describe(index, activity, panic.as_ref()));
-                // Whatever it wanted done before is not done.
+                // Discard all unsynced work of the core.
                 self.crash(index, Keep::Nothing);
                 None
             }
         }
     }
 
-    /// A round has written a batch: what follows from it waits until that is durable.
+    /// Starts syncing a batch, and withholds the round's outputs until the batch is durable.
     fn begin_sync(&mut self, index: usize, batch: Arc<Batch>, outputs: Vec<Output>) {
         let run = self.nodes[index].run;
         let (low, high) = self.nodes[index].slow_sync_us.unwrap_or(self.setup.sync_us);
@@ -173,7 +175,7 @@ impl World {
         self.round(index);
     }
 
-    /// Does what a round came to.
+    /// Executes the outputs of a round.
     pub(crate) fn execute_outputs(&mut self, index: usize, outputs: Vec<Output>) {
         for output in outputs {
             match output {
@@ -218,7 +220,7 @@ impl World {
         }
     }
 
-    /// Somebody who asked for something hears what became of it.
+    /// Handles the response to a local write, and checks that an acknowledged entry is durable.
     fn on_write_response(&mut self, index: usize, call: u64, results: Vec<LocalResult>) {
         self.nodes[index].pending.remove(&call);
         for result in results {
@@ -275,7 +277,7 @@ impl World {
         let frame = self.encode(message);
         self.tally.control_bytes += frame.bytes() as u64;
         if !self.send_frame(index, to, CONTROL, frame) && self.is_up(index, to) {
-            // Control must not have holes: the link starts anew.
+            // The control lane must not lose messages, so close the connection and let it be redialled.
             self.close_connection(index, to);
         }
     }
@@ -296,7 +298,7 @@ impl World {
         }
     }
 
-    /// Frames entries and queues them; `false` if the lane is full or the link is down.
+    /// Encodes `entries` as one frame and queues it. Returns `false` if the lane is full or the connection is down.
     pub(crate) fn send_entries(
         &mut self,
         index: usize,
@@ -314,6 +316,7 @@ impl World {
         let descriptors = node.sent_descriptors.entry((to, lane)).or_default();
         let plain = entries.iter().map(|entry| entry.entry());
         let mut frame = descriptors.frame(request, plain, |log| replica.descriptor(log).cloned());
+        // Update a copy, so that descriptors count as sent only if the lane accepts the frame.
         let after = frame.runs.iter().any(|run| !descriptors.contains(&run.log)).then(|| {
             let mut after = descriptors.clone();
             after.mark_sent(&frame);
@@ -332,7 +335,7 @@ impl World {
         true
     }
 
-    /// Puts what waits of answers into their lanes, as far as there is room.
+    /// Moves queued response chunks into their lanes, as far as capacity allows.
     pub(crate) fn pump(&mut self, index: usize, to: usize) {
         if self.nodes[index].is_paused {
             return;
@@ -362,7 +365,7 @@ impl World {
         }
     }
 
-    /// The mesh closes links to nodes that are no longer admitted.
+    /// Closes the connections to nodes that are no longer admitted, as the transport does.
     fn close_unadmitted(&mut self, index: usize) {
         for peer in self.peers_of(index) {
             let key = self.nodes[peer].key();
@@ -374,7 +377,7 @@ impl World {
     }
 }
 
-/// The name of a message's kind.
+/// Returns the name of the message's kind, as used in counters and the history hash.
 pub(crate) fn kind(message: &Message) -> &'static str {
     match message {
         Message::Hello(_) => "hello",

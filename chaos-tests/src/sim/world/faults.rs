@@ -1,6 +1,7 @@
-//! What goes wrong with nodes and their disks, clocks and copies. Cuts are in `cuts`, crashes in `control`.
+//! Fault injection for processes, disks and clocks, including cloned nodes. Partitions are in `partitions` and crashes
+//! in `control`.
 //!
-//! Whatever bites is counted by name, see [`World::bites`].
+//! Every fault that takes effect is counted by name; see [`World::fault_counts`].
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,15 +17,15 @@ use crate::sim::node::Node;
 use crate::sim::world::World;
 use crate::sim::world::links::Link;
 
-/// After a disk's trouble a node may take so long to write again, in microseconds.
+/// Time that a node is allowed to resume writing after a disk fault ends, in microseconds.
 pub(crate) const DISK_GRACE_US: u64 = 12_000_000;
-/// Time that a write takes on a slow disk, from and to, in microseconds.
+/// Minimum and maximum sync latency of a slow disk, in microseconds.
 const SLOW_SYNC_US: (u64, u64) = (500_000, 2_000_000);
-/// Entries that one carried bundle holds.
+/// Maximum number of entries in one simulated bundle.
 const BUNDLE_ENTRIES: usize = 256;
 
 impl World {
-    /// How often each fault bit since the start, by name.
+    /// Returns how often each fault has taken effect since the start, by name.
     #[must_use]
     pub fn fault_counts(&self) -> BTreeMap<String, u64> {
         let mut all: BTreeMap<String, u64> =
@@ -49,7 +50,7 @@ impl World {
         all
     }
 
-    /// What all lines did to what they carried.
+    /// Returns the traffic and fault counters, summed over all links.
     #[must_use]
     pub fn pipe_counts(&self) -> PipeCounts {
         let mut sum = PipeCounts::default();
@@ -59,13 +60,13 @@ impl World {
         sum
     }
 
-    /// What the line from one node to another did to what it carried.
+    /// Returns the traffic and fault counters of the link from `from` to `to`.
     #[must_use]
     pub fn pipe_counts_of(&self, from: usize, to: usize) -> PipeCounts {
         self.link(from, to).map_or_else(PipeCounts::default, |link| link.pipes[usize::from(from > to)].counts)
     }
 
-    /// Freezes a node's process: it handles nothing, while clocks and the world go on.
+    /// Pauses the process of `node`. It handles no events, while its clocks and the other nodes keep running.
     pub fn pause(&mut self, node: usize) {
         if !self.nodes[node].is_running() {
             return;
@@ -78,7 +79,7 @@ impl World {
         }
     }
 
-    /// A frozen process goes on: what waited for it happens now.
+    /// Resumes a paused process and delivers the events that were deferred.
     pub fn resume(&mut self, node: usize) {
         if !self.nodes[node].is_paused {
             return;
@@ -93,7 +94,7 @@ impl World {
         self.drain();
     }
 
-    /// A node loses its disk, the fence too, and starts empty when it is started.
+    /// Crashes `node` and destroys its disk, including the fence. The node is empty at its next start.
     pub fn wipe(&mut self, node: usize) {
         self.crash(node, Keep::Nothing);
         self.tally.count_fault("wipes");
@@ -101,8 +102,10 @@ impl World {
         self.nodes[node].disk = Disk::default();
     }
 
-    /// A second node comes up with a copy of a node's disk and its key, as a copied virtual machine does; gives its
-    /// index. Peers keep one link to each key, so the two take turns.
+    /// Starts a second node with the key of `node` and a copy of its disk, like a cloned virtual machine, and returns
+    /// its index.
+    ///
+    /// Peers keep one connection per key, so they are connected to only one of the two at a time.
     pub fn clone_node(&mut self, node: usize) -> usize {
         let twin = self.nodes.len();
         self.tally.count_fault("clones");
@@ -111,6 +114,7 @@ impl World {
         let mut copy = Node::new(original.site.clone(), original.skew_ms);
         copy.disk.roll_back(original.disk.backup());
         copy.acknowledged = original.acknowledged.clone();
+        // Both nodes derive their random streams from the key and the run number, so the run numbers must differ.
         copy.run = 1_000 * (twin as u64 + 1);
         self.nodes.push(copy);
         self.monitor.grow(twin);
@@ -123,7 +127,8 @@ impl World {
         twin
     }
 
-    /// What others hold and this image does not must come back to a node; until then it is not held to it.
+    /// Releases `node` from its acknowledged entries that are not in `image`. Those that another node stores must still
+    /// replicate back to it.
     pub(crate) fn mark_recoverable(&mut self, node: usize, image: &Image) {
         let elsewhere = checks::s1_acknowledged::stored_elsewhere(self, node);
         let is_stored = |(log, seq, hash): &checks::s1_acknowledged::EntryKey| image.entry(*log, *seq, *hash).is_some();
@@ -132,7 +137,7 @@ impl World {
         self.reset_session(node);
     }
 
-    /// What stood on no other disk than the one that lost it, and those of nodes that nobody links any more, is gone.
+    /// Stops expecting lost entries that no admitted node stores, because they cannot be recovered.
     pub(crate) fn drop_unrecoverable(&mut self) {
         let charter = self.federation.charter();
         let is_admitted = |node: &&Node| charter.admit(&node.site.certificate).is_ok();
@@ -141,7 +146,7 @@ impl World {
             .retain(|(log, seq, hash)| nodes.iter().any(|node| node.disk.durable().entry(*log, *seq, *hash).is_some()));
     }
 
-    /// A subscriber comes back to its node and reads on.
+    /// Reconnects the subscriber of `node` and resumes from its cursor.
     pub(crate) fn resume_subscriber(&mut self, node: usize) {
         let skips = self.has_bug(Bug::CursorSkips);
         let (subscriber, node) = (&mut self.monitor.subscribers[node], &self.nodes[node]);
@@ -149,19 +154,19 @@ impl World {
         if skips { subscriber.skip(node.store, core) } else { subscriber.resume(node.store, core) }
     }
 
-    /// Writes take long on a node's disk, or as long as everywhere again.
+    /// Makes the syncs of `node` slow, or restores their normal latency.
     pub fn slow_disk(&mut self, node: usize, is_slow: bool) {
         self.nodes[node].slow_sync_us = is_slow.then_some(SLOW_SYNC_US);
         self.nodes[node].degraded_until_us = if is_slow { u64::MAX } else { self.now_us + DISK_GRACE_US };
     }
 
-    /// So many in a thousand writes of a node fail with an error; 0 ends it.
+    /// Makes `permille` in 1,000 writes of `node` fail with an I/O error. A value of 0 ends the fault.
     pub fn fail_writes(&mut self, node: usize, permille: u32) {
         self.nodes[node].write_errors_permille = permille;
         self.nodes[node].degraded_until_us = if permille > 0 { u64::MAX } else { self.now_us + DISK_GRACE_US };
     }
 
-    /// Whether a write that a node begins now fails.
+    /// Decides randomly whether the next write of `node` fails.
     pub(crate) fn write_fails(&mut self, node: usize) -> bool {
         let errors = self.nodes[node].write_errors_permille;
         let fails = errors > 0 && self.fault_rng.permille(errors);
@@ -172,7 +177,7 @@ impl World {
         fails
     }
 
-    /// A node's disk claims to have written what a loss of power will take.
+    /// Starts or stops making the disk of `node` acknowledge syncs of data that a power loss would destroy.
     pub fn lie_about_writes(&mut self, node: usize, lies: bool) {
         if lies {
             let is_new = self.nodes[node].disk.start_lying();
@@ -182,7 +187,7 @@ impl World {
         }
     }
 
-    /// After a loss of power a disk that lied holds less than it said.
+    /// Discards the falsely acknowledged writes of a lying disk after a power loss.
     pub(crate) fn drop_unflushed_writes(&mut self, node: usize) {
         let Some(actual) = self.nodes[node].disk.take_platter() else { return };
         let lost = self.nodes[node].disk.durable().entries.len() - actual.entries.len();
@@ -190,25 +195,25 @@ impl World {
         self.revert_disk(node, actual);
     }
 
-    /// A node's wall clock jumps by so many milliseconds.
+    /// Steps the wall clock of `node` by `by_ms` milliseconds.
     pub fn jump_clock(&mut self, node: usize, by_ms: i64) {
         self.tally.count_fault("clock_jumps");
         self.nodes[node].skew_ms = self.nodes[node].skew_ms.saturating_add(by_ms);
     }
 
-    /// A node's wall clock shows a time before 1970, which a node reads as 1970.
+    /// Sets the wall clock of `node` to a time before 1970, which the node reads as the Unix epoch.
     pub fn clock_before_1970(&mut self, node: usize) {
         self.tally.count_fault("clock_jumps");
         self.nodes[node].skew_ms = i64::MIN / 4;
     }
 
-    /// A node's wall clock runs too fast by so many parts in a million, or too slow.
+    /// Sets the drift of the wall clock of `node` in parts per million. A negative value makes it run slow.
     pub fn drift_clock(&mut self, node: usize, ppm: i64) {
         self.tally.count_fault("clock_drifts");
         self.nodes[node].drift_ppm = ppm;
     }
 
-    /// Somebody carries all entries of one node's disk to another, in files of limited size.
+    /// Transfers all log entries on the disk of `from` to `to` out of band, in bundles of limited size.
     pub fn transfer_bundles(&mut self, from: usize, to: usize) {
         if !self.nodes[to].is_running() {
             return;
@@ -219,7 +224,7 @@ impl World {
         let descriptors: Vec<_> = image.logs.values().map(|row| row.descriptor.clone()).collect();
         for part in entries.chunks(BUNDLE_ENTRIES) {
             let Some(replica) = self.nodes[to].replica() else { return };
-            // A log that the receiver does not believe, such as that of a member it has not heard of, is left out.
+            // Skip logs that the receiver does not trust, such as those of a member that it does not know.
             let logs: Vec<_> =
                 descriptors.iter().filter_map(|known| replica.trust().check_log(known.clone()).ok()).collect();
             let known = |entry: &&Arc<CheckedEntry>| logs.iter().any(|log| log.id == entry.header().log);
@@ -229,14 +234,15 @@ impl World {
         }
     }
 
-    /// Nodes by index that have this key; more than one after [`World::clone_node`].
+    /// Returns the index of the node with `key`. If [`World::clone_node`] has duplicated the key, prefers the node
+    /// connected to `from`.
     pub(crate) fn index_of(&self, from: usize, key: &vatra_model::NodeKey) -> Option<usize> {
         let first = self.index.get(key).copied()?;
         let Some(twins) = self.twins.get(key) else { return Some(first) };
         Some(twins.iter().copied().find(|twin| self.is_up(from, *twin)).unwrap_or(first))
     }
 
-    /// Whether one of the nodes is linked with another node that has the other's key, or they have the same.
+    /// Returns whether `a` and `b` share a key, or either is already connected to a clone of the other.
     pub(crate) fn twin_is_up(&self, a: usize, b: usize) -> bool {
         let other = |node: usize, peer: usize| {
             let twins = self.twins.get(&self.nodes[peer].key()).map(Vec::as_slice).unwrap_or_default();

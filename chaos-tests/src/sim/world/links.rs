@@ -1,24 +1,24 @@
-//! Pairs of nodes that may be connected, found by their numbers, and what is known of each pair.
+//! Link table: the pairs of nodes that may connect, and the connection state of each pair.
 
 use vatra_replica::Cost;
 
 use crate::sim::network::{Pipe, Shape};
 
-/// Two nodes that may be connected.
+/// A link between two nodes, and the state of its connection.
 pub(crate) struct Link {
     pub(crate) is_wanted: bool,
-    /// What it costs, if it is another than the world's.
+    /// The cost class, if it overrides the default in the setup.
     pub(crate) cost: Option<Cost>,
-    /// The present or last connection.
+    /// Number of the current or most recent connection.
     pub(crate) number: u64,
-    /// Whether the ends, smaller index first, think that it is up.
+    /// Whether each end considers the connection up, smaller node index first.
     pub(crate) up: [bool; 2],
-    /// Until when the ends, smaller index first, hear of the present connection at the latest.
+    /// Virtual time at which the handshake completes at each end, smaller node index first.
     pub(crate) handshake_until: [u64; 2],
     pub(crate) pipes: [Pipe; 2],
     pub(crate) is_dialing: bool,
     pub(crate) banned_until: u64,
-    /// The last connection that a fault ended, and which fault.
+    /// The number of the last connection that a fault ended, and that fault.
     ended: Option<(u64, Cause)>,
 }
 
@@ -45,14 +45,14 @@ impl Link {
         }
     }
 
-    /// A fault ends the present connection. What came first is to blame for all that is lost with it.
+    /// Records that a fault ends the current connection. All its lost frames are attributed to the first such fault.
     pub(crate) fn record_cause(&mut self, cause: Cause) {
         if self.ended.is_none_or(|(number, _)| number != self.number) {
             self.ended = Some((self.number, cause));
         }
     }
 
-    /// Frames of a connection are lost on their way from one end to the other.
+    /// Attributes `frames` lost frames of connection `number` to the fault that ended it, if any.
     pub(crate) fn count_lost(&mut self, from_end: usize, number: u64, frames: u64) {
         let counts = &mut self.pipes[from_end].counts;
         match self.ended.filter(|(ended, _)| *ended == number) {
@@ -63,11 +63,12 @@ impl Link {
     }
 }
 
-/// Links by pairs of nodes, whichever is named first.
+/// Links indexed by unordered pairs of nodes.
 #[derive(Default)]
 pub(crate) struct Links(Vec<Option<Link>>);
 
-/// Pairs by their larger number: a node that is added later comes after all others.
+/// Returns the index of a pair in a triangular matrix, or `None` if `a == b`. Pairs are ordered by their larger index,
+/// so adding a node moves no existing pair.
 fn slot(a: usize, b: usize) -> Option<usize> {
     let (small, large) = (a.min(b), a.max(b));
     (small != large).then(|| large * (large - 1) / 2 + small)
@@ -82,7 +83,7 @@ impl Links {
         self.0.get_mut(slot(a, b)?)?.as_mut()
     }
 
-    /// Links two nodes; a node has no link to itself.
+    /// Adds a link between two nodes. Does nothing if `a == b`.
     pub(crate) fn insert(&mut self, a: usize, b: usize, link: Link) {
         let Some(slot) = slot(a, b) else { return };
         if self.0.len() <= slot {
@@ -91,7 +92,7 @@ impl Links {
         self.0[slot] = Some(link);
     }
 
-    /// Unlinks all pairs that are not to be kept.
+    /// Removes the links for which `keep` returns `false`.
     pub(crate) fn retain(&mut self, keep: impl Fn(usize, usize) -> bool) {
         for (a, b) in self.pairs() {
             if let Some(slot) = slot(a, b).filter(|_| !keep(a, b)) {
@@ -100,7 +101,7 @@ impl Links {
         }
     }
 
-    /// All pairs, smaller number first, in order.
+    /// Returns all linked pairs in ascending order, smaller index first.
     pub(crate) fn pairs(&self) -> Vec<(usize, usize)> {
         let nodes =
             (1..).take_while(|large| large * (large - 1) / 2 < self.0.len()).last().map_or(0, |large| large + 1);

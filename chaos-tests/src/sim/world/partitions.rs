@@ -1,52 +1,53 @@
-//! Cuts of every shape. Each is a set of directed lines that stop carrying; what is healed carries again.
+//! Network partitions. Each is a set of directed links that deliver nothing until they are healed.
 
 use std::collections::BTreeSet;
 
 use crate::sim::world::{Event, World};
 
 impl World {
-    /// All directed lines.
+    /// Returns both directions of every link, as `(from, to)`.
     #[must_use]
     pub fn directed_links(&self) -> Vec<(usize, usize)> {
         self.links.pairs().into_iter().flat_map(|(a, b)| [(a, b), (b, a)]).collect()
     }
 
-    /// Cuts every directed line that is chosen.
+    /// Cuts every directed link for which `chosen(from, to)` is true.
     pub fn cut_where(&mut self, chosen: impl Fn(usize, usize) -> bool) {
         for (from, to) in self.directed_links().into_iter().filter(|(from, to)| chosen(*from, *to)) {
             self.cut_one_way(from, to);
         }
     }
 
-    /// The line from one node to another carries again.
+    /// Heals the link from `from` to `to`, in that direction only.
     pub fn heal_one_way(&mut self, from: usize, to: usize) {
         self.heal_pipe(from, to);
     }
 
-    /// Nothing gets through between nodes that share no group; a node in no group is alone.
+    /// Cuts the links between nodes that share no group. A node that is in no group is isolated.
     pub fn partition(&mut self, groups: &[Vec<usize>]) {
         let share = |a: usize, b: usize| groups.iter().any(|group| group.contains(&a) && group.contains(&b));
         self.cut_where(|from, to| !share(from, to));
     }
 
-    /// A node hears nothing and is heard.
+    /// Cuts the inbound links of `node`, so that it can send but not receive.
     pub fn cut_inbound(&mut self, node: usize) {
         self.cut_where(|_, to| to == node);
     }
 
-    /// A node hears and is not heard.
+    /// Cuts the outbound links of `node`, so that it can receive but not send.
     pub fn cut_outbound(&mut self, node: usize) {
         self.cut_where(|from, _| from == node);
     }
 
-    /// Only one node is linked with both halves.
+    /// Cuts the direct links between `left` and `right`, so that they communicate only through nodes in neither set.
     pub fn bridge(&mut self, left: &[usize], right: &[usize]) {
         self.cut_where(|from, to| {
             (left.contains(&from) && right.contains(&to)) || (right.contains(&from) && left.contains(&to))
         });
     }
 
-    /// Only lines between neighbours in this order are left; `closed` joins the ends.
+    /// Cuts all links except those between neighbours in `order`. If `closed`, the two ends stay linked and form a
+    /// ring.
     pub fn cut_to_chain(&mut self, order: &[usize], closed: bool) {
         let position = |node: usize| order.iter().position(|other| *other == node);
         let last = order.len().saturating_sub(1);
@@ -56,12 +57,12 @@ impl World {
         });
     }
 
-    /// Only lines of one node are left.
+    /// Cuts all links except those of `centre`.
     pub fn star(&mut self, centre: usize) {
         self.cut_where(|from, to| from != centre && to != centre);
     }
 
-    /// A line goes and comes for a while, each time after so many milliseconds.
+    /// Alternately cuts and heals a link every `period_ms`, and leaves it healed after `for_ms`.
     pub fn flap(&mut self, a: usize, b: usize, period_ms: u64, for_ms: u64) {
         let (start, period) = (self.now_us, period_ms.max(1) * 1_000);
         for step in 0..for_ms.div_ceil(period_ms.max(1)) {
@@ -75,7 +76,7 @@ impl World {
         self.schedule(end, Event::SetCut { from: b, to: a, is_cut: false });
     }
 
-    /// Every node loses its lines one after the other, and gets them back in another order; each step takes so many
+    /// Isolates the nodes one by one in random order, then reconnects them in another random order, one every `step_ms`
     /// milliseconds.
     pub fn swizzle(&mut self, step_ms: u64) {
         let mut order: Vec<usize> = (0..self.nodes.len()).collect();
@@ -100,7 +101,7 @@ impl World {
         }
     }
 
-    /// A connected set of so many running, honest nodes, grown from one of them by chance along their links.
+    /// Returns a random connected set of up to `size` honest nodes, grown from one node along the links.
     #[must_use]
     pub fn random_core(&mut self, size: usize) -> Vec<usize> {
         let mut usable: Vec<usize> = (0..self.nodes.len()).filter(|node| self.is_honest(*node)).collect();
@@ -116,7 +117,7 @@ impl World {
         core.into_iter().collect()
     }
 
-    /// Ends the faults inside a core and leaves everything else as broken as it is.
+    /// Ends all faults within the subset `core` and leaves the faults outside it in place.
     pub fn heal_core(&mut self, core: &[usize]) {
         for (a, b) in self.links.pairs() {
             if core.contains(&a) && core.contains(&b) {
@@ -128,7 +129,8 @@ impl World {
         }
     }
 
-    /// A node runs, on a disk that works. What no other of these nodes can give back of it is given up.
+    /// Ends the disk faults of `node` and resumes or starts it. Corrupt entries that no other node in `among` can
+    /// supply are discarded.
     pub fn end_node_faults(&mut self, node: usize, among: &[usize]) {
         self.fill_disk(node, false);
         self.slow_disk(node, false);

@@ -1,11 +1,11 @@
-//! What will happen, in the order in which it will.
+//! The event queue of the simulation.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
 use crate::sim::world::Event;
 
-/// Events by their time; those of one time in the order in which they were put in.
+/// A priority queue ordered by virtual time. Simultaneous events keep their insertion order, so runs are deterministic.
 #[derive(Default)]
 pub(crate) struct Queue {
     events: BinaryHeap<Reverse<Queued>>,
@@ -44,12 +44,12 @@ impl Queue {
         self.events.push(Reverse(Queued { at, number: self.pushed_count, event }));
     }
 
-    /// The next event and its time.
+    /// Removes the earliest event and returns it with its time.
     pub(crate) fn pop(&mut self) -> Option<(u64, Event)> {
         self.events.pop().map(|Reverse(queued)| (queued.at, queued.event))
     }
 
-    /// When the next event happens.
+    /// Returns the time of the earliest event.
     pub(crate) fn next_at(&self) -> Option<u64> {
         self.events.peek().map(|Reverse(queued)| queued.at)
     }

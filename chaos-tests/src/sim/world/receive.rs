@@ -1,4 +1,4 @@
-//! What a node makes of frames that come in, whole or damaged.
+//! The receive path: decodes and verifies incoming frames, both intact and corrupt.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use crate::sim::network::{Frame, InFlight};
 use crate::sim::world::World;
 use crate::sim::world::driver::kind;
 
-/// Bytes of one frame that are damaged at most.
+/// Maximum number of bytes corrupted in one frame.
 const CORRUPT_BYTES_MAX: u64 = 8;
 
 impl World {
@@ -76,8 +76,10 @@ impl World {
         codec::decode(&plain, "a message").map_err(|e| malformed(e.to_string()))
     }
 
-    /// A frame whose damage nothing below the decoder noticed: whatever is made of it, nothing that its sender did
-    /// not sign may come out, and nothing may panic. The frame itself follows, as a retransmission would.
+    /// Decodes a corrupted copy of a frame, and checks that the decoder neither panics nor yields an entry that was
+    /// never signed.
+    ///
+    /// The caller then delivers the intact frame, as a retransmission would.
     pub(crate) fn decode_corrupted(&mut self, from: usize, to: usize, in_flight: &InFlight) {
         let mut bytes = match &in_flight.frame {
             Frame::Packed(bytes) => bytes.to_vec(),
@@ -103,7 +105,8 @@ impl World {
         }
     }
 
-    /// Opens a frame without telling the node: what its signatures let through and nobody signed.
+    /// Decodes a frame without delivering it. Returns a violation for each entry that verifies but is not in the
+    /// ledger.
     fn open_copy(&mut self, from: usize, to: usize, lane: usize, bytes: &[u8]) -> Result<Vec<String>, Reject> {
         let message = self.unpack(bytes)?;
         let node = &self.nodes[to];

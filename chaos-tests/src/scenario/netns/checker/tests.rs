@@ -1,4 +1,4 @@
-//! Each check finds the mistake that is planted into a good history.
+//! Tests that each check detects a violation injected into a valid history.
 
 use super::*;
 use crate::scenario::verdict::Verdict;
@@ -15,7 +15,10 @@ fn read(node: usize, reader: Reader, id: &str, alert: Alert) -> Event {
     Event::Read { node, reader, id: id.to_owned(), alert }
 }
 
-/// Node 0 publishes, updates and cancels an alert, and both nodes show that. Then these things happen, and node 1 holds more.
+/// Returns the invariants violated by a history in which node 0 publishes, updates and cancels an alert that both nodes
+/// show.
+///
+/// The `injected` events follow, and node 1 also has the alerts in `more` at the end.
 fn violated_invariants(injected: Vec<Event>, more: &[Alert]) -> Vec<String> {
     let scenario = "schema = 1\nname = 'x'\nduration = '1s'\nmesh.nodes = 2".to_owned();
     let mut events = vec![Event::Began { scenario, nodes: vec!["n1".into(), "n2".into()], reproduce: String::new() }];
