@@ -33,7 +33,7 @@ pub fn document() -> Value {
             "description": DESCRIPTION,
             "license": {"name": "Apache-2.0 OR MIT", "identifier": "Apache-2.0 OR MIT"},
         },
-        "servers": [{"url": "/", "The node that served this document": "The node that gave this description"}],
+        "servers": [{"url": "/", "description": "The node that served this document"}],
         "security": [{"token": []}],
         "paths": paths,
         "components": {

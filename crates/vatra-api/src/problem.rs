@@ -284,7 +284,7 @@ impl From<ServiceError> for Problem {
             ServiceErrorKind::Invalid => (StatusCode::UNPROCESSABLE_ENTITY, "invalid", "Invalid request content"),
             ServiceErrorKind::NotFound => (StatusCode::NOT_FOUND, "not-found", "Not found"),
             ServiceErrorKind::NotCleared => (StatusCode::FORBIDDEN, "forbidden", "Forbidden"),
-            ServiceErrorKind::NotOwner => (StatusCode::FORBIDDEN, "not-owner", "Record owned by another member"),
+            ServiceErrorKind::NotOwner => (StatusCode::FORBIDDEN, "not-owner", "Write not permitted"),
             ServiceErrorKind::Conflict => (StatusCode::CONFLICT, "conflict", "Conflict with current state"),
             ServiceErrorKind::Stale => (StatusCode::PRECONDITION_FAILED, "stale", "Record was modified"),
             ServiceErrorKind::StoreFull => (StatusCode::INSUFFICIENT_STORAGE, "store-full", "Disk full"),

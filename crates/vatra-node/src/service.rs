@@ -485,9 +485,8 @@ impl Service for NodeService {
                 "a bundle contains alerts up to tlp:green, but the token is only cleared for {}",
                 caller.clearance()
             );
-            return Err(
-                ServiceError::new(ServiceErrorKind::NotCleared, detail).with_remedy("use a token with tlp = \"green\"")
-            );
+            return Err(ServiceError::new(ServiceErrorKind::NotCleared, detail)
+                .with_remedy("use a token created with --tlp green"));
         }
         self.start_export(request).await
     }

@@ -17,10 +17,10 @@ pub(super) fn untested(simulation: &Simulation, convergence: &Convergence) -> BT
         ("S5", world.tally.forks == 0, "no log was forked"),
         ("S6", !recoveries().any(|recovery| recovery.restarts() > 0), "no node was restarted"),
         ("S7", !world.nodes.iter().any(|node| node.oracle.has_edits()), "no record was edited"),
-        ("S9", counted("no alert was sealed") == 0, "nothing was sealed"),
+        ("S9", counted("sealed") == 0, "no alert was sealed"),
         ("S11", counted("revoked") == 0, "no key was revoked"),
         ("S11", !is_past_an_end(), "no node stored an entry that a key wrote after its revocation"),
-        ("S12", counted("no clock was skewed") == 0 && !has_forged_clock, "no clock was wrong"),
+        ("S12", counted("clock_changes") == 0 && !has_forged_clock, "no clock was skewed"),
         ("L2", convergence.core.len() < 2, "fewer than two linked nodes were healed"),
         ("L4", !recoveries().any(|recovery| recovery.restarts_tested() > 0), "no write was made on a restarted node"),
         (

@@ -168,7 +168,7 @@ impl<T: JsonSchema, const MIN: usize, const MAX: usize> JsonSchema for ListOrCha
                     "type": "object",
                     "properties": {
                         "add": {"type": "array", "items": element, "maxItems": MAX},
-                        "remove": {"type": "array", "items": {"type": "string"}, "Keys of the elements to remove": "Keys of elements"},
+                        "remove": {"type": "array", "items": {"type": "string"}, "description": "Keys of the elements to remove"},
                     },
                     "additionalProperties": false,
                 },

@@ -1,6 +1,6 @@
 //! Enums for the configuration settings that take one of a fixed set of strings.
 
-/// Declares an enum with a string for each variant, together with `FILE_NAMES`, `parse` and `as_str`.
+/// Declares an enum with a string for each variant, together with `NAMES`, `parse` and `as_str`.
 macro_rules! config_enum {
     ($(#[$doc:meta])* $name:ident { $($(#[$variant_doc:meta])* $variant:ident = $word:literal),+ $(,)? }) => {
         $(#[$doc])*
