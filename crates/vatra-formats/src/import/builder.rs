@@ -164,7 +164,7 @@ impl DraftBuilder {
         reference.url = reference.url.map(|url| url.trim().to_owned());
         if reference.check().is_err() {
             let target = reference.url.or(reference.id).or(reference.source).unwrap_or_default();
-            return self.add_note(&format!("A reference is no address: {}", text::excerpt(&target)));
+            return self.add_note(&format!("A reference is not a valid URL: {}", text::excerpt(&target)));
         }
         self.references.entry(reference.key()).or_insert(reference);
     }
@@ -173,7 +173,7 @@ impl DraftBuilder {
         let id = id.trim();
         match check::id("", id) {
             Ok(()) => drop(self.vulnerabilities.insert(id.to_owned())),
-            Err(_) => self.add_note(&format!("A vulnerability has no usable id: {}", text::excerpt(id))),
+            Err(_) => self.add_note(&format!("A vulnerability has an invalid ID: {}", text::excerpt(id))),
         }
     }
 
@@ -252,7 +252,7 @@ impl DraftBuilder {
             && until < from
         {
             self.expires = None;
-            self.add_note("The source's time of expiry lies before its beginning and was left out.");
+            self.add_note("The source's expiry time precedes its start time and was omitted.");
         }
         // These steps add closing notes, so they must run before `shrink_to_fit` assembles the body.
         self.append_remarks_to_body();
@@ -277,7 +277,7 @@ impl DraftBuilder {
         if !listed.is_empty() {
             push_paragraph(&mut self.body, &format!("Remarks on indicators:\n{listed}"));
         }
-        self.add_count_note(total - listed.matches("\n- ").count(), "more remarks on indicators stayed at the source.");
+        self.add_count_note(total - listed.matches("\n- ").count(), "more remarks on indicators were not imported.");
     }
 
     /// Removes and returns the indicators, deduplicated by ID and by value. Explicit indicators precede observed
@@ -323,7 +323,7 @@ impl DraftBuilder {
         for _ in 0..early {
             self.timeline.pop_first();
         }
-        self.add_count_note(early, "earlier entries of its history stayed at the source.");
+        self.add_count_note(early, "earlier entries of its history were not imported.");
         let more = split_off_excess_keys(&mut self.translations, TRANSLATIONS_MAX);
         self.note_overflow("Translations", more);
     }
@@ -357,7 +357,7 @@ impl DraftBuilder {
                 Err(_) if body_bytes_max > NOTES_BYTES_MAX => body_bytes_max /= 2,
                 Err(_) if !draft.references.is_empty() => {
                     let dropped = draft.references.split_off(draft.references.len() / 2).len();
-                    self.add_count_note(dropped, "references stayed at the source.");
+                    self.add_count_note(dropped, "references were not imported.");
                 }
                 Err(error) => return Err(ImportProblem::new(error.field, error.problem)),
             }

@@ -102,7 +102,7 @@ fn build(entry: &Fields<'_>, cve: &str, external_id: &str) -> DraftBuilder {
     builder.actions.insert(Action::Patch);
     builder.effective = entry.time("dateAdded");
     if let (None, Some(text)) = (builder.effective, entry.text("dateAdded")) {
-        builder.add_note(&format!("It was listed on a day that cannot be read: {}", excerpt(&text)));
+        builder.add_note(&format!("It was listed with an invalid date: {}", excerpt(&text)));
     }
     builder.add_vulnerability(cve);
     for cwe in entry.texts("cwes") {

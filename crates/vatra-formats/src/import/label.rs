@@ -127,14 +127,14 @@ impl Label {
         let mut description = match (self.tlp, self.is_restricted) {
             (Some(tlp), false) => format!("is labelled TLP:{}", upper(tlp)),
             (Some(tlp), true) => {
-                format!("is labelled TLP:{} and kept to named organisations at its source", upper(tlp))
+                format!("is labelled TLP:{} and restricted to named organisations at its source", upper(tlp))
             }
-            (None, true) => "is kept to named organisations at its source".to_owned(),
+            (None, true) => "is restricted to named organisations at its source".to_owned(),
             (None, false) => "has no TLP label".to_owned(),
         };
         if !self.unknown.is_empty() {
             let names: Vec<String> = self.unknown.iter().take(MARKINGS_NAMED_MAX).map(|name| excerpt(name)).collect();
-            description.push_str(&format!(" and carries a marking that is not known here ({}", names.join(", ")));
+            description.push_str(&format!(" and carries an unknown marking ({}", names.join(", ")));
             match self.unknown.len() - names.len() {
                 0 => description.push(')'),
                 more => description.push_str(&format!(" and {more} more)")),
@@ -247,7 +247,7 @@ mod tests {
         let marked = |tlp| Label { unknown: ["marking--1".to_owned()].into(), ..label(tlp, false) };
         let problem = marked(Some(Tlp::Green)).decide("m", &ImportDefaults::default()).expect_err("may be stricter");
         assert_eq!(problem.cause, ProblemCause::UnknownMarking);
-        assert!(problem.detail.contains("TLP:GREEN and carries a marking that is not known here (marking--1)"));
+        assert!(problem.detail.contains("TLP:GREEN and carries an unknown marking (marking--1)"));
         assert!(problem.remedy.is_some_and(|remedy| remedy.contains("--relabel-tlp")));
         let unlabelled = ImportDefaults { unlabelled_tlp: Some(Tlp::Clear), ..ImportDefaults::default() };
         assert!(marked(None).decide("m", &unlabelled).is_err(), "a marked item does not count as unlabelled");

@@ -200,7 +200,7 @@ fn add_provenance(builder: &mut DraftBuilder, event: &Event<'_>, uuid: &str) {
     });
     let org = event.fields.object("Orgc").text("name").map(|name| format!(" of {name}")).unwrap_or_default();
     match event.is_selection {
-        true => builder.add_note(&format!("A selection of MISP event {uuid}{org}, which may say more.")),
+        true => builder.add_note(&format!("Excerpt of MISP event {uuid}{org}, which may contain more.")),
         false => builder.add_note(&format!("Imported from MISP event {uuid}{org}.")),
     }
     if let Some(extended) = event.fields.text("extends_uuid") {

@@ -115,5 +115,5 @@ fn malformed_values_do_not_invalidate_advisory() {
     malformed["product_tree"] = json!([]);
     let draft = drafts(malformed.to_string().as_bytes(), Format::Csaf, &ImportDefaults::default()).remove(0);
     assert_eq!((draft.vulnerabilities.len(), draft.severity), (1, Severity::Moderate));
-    assert!(draft.body.is_some_and(|body| body.contains("A vulnerability has no number.") && body.contains("- A1")));
+    assert!(draft.body.is_some_and(|body| body.contains("A vulnerability has no ID.") && body.contains("- A1")));
 }

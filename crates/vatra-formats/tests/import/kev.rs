@@ -79,7 +79,7 @@ fn invalid_entries_are_reported_and_malformed_values_tolerated() {
     let drafts = valid_drafts(&file, Format::Kev, &ImportDefaults::default());
     let titles: Vec<&str> = drafts.iter().map(|draft| draft.title.as_str()).collect();
     assert_eq!(titles, ["CVE-2026-0001: a", "CVE-2026-0002: 7", "CVE-2026-0003: a", "CVE-2026-0004"]);
-    assert!(drafts[2].body.as_deref().is_some_and(|body| body.contains("a day that cannot be read: yesterday")));
+    assert!(drafts[2].body.as_deref().is_some_and(|body| body.contains("an invalid date: yesterday")));
     assert!(drafts[3].effective.is_some());
 }
 

@@ -77,7 +77,7 @@ fn restricted_events_are_rejected_unless_relabelled() {
     assert!(
         problem(&amber, &unlabelled_is_clear()).contains("is labelled TLP:AMBER, so it requires an explicit audience")
     );
-    assert!(problem(&sharing_group, &unlabelled_is_clear()).contains("kept to named organisations"));
+    assert!(problem(&sharing_group, &unlabelled_is_clear()).contains("restricted to named organisations"));
     for event in [amber, sharing_group] {
         let draft = draft(&event, &relabel);
         assert_eq!(draft.tlp, Tlp::Green);
@@ -182,8 +182,8 @@ fn invalid_attributes_are_counted() {
     for part in [
         "1 of 2 indicators are here",
         "2 attributes or objects could not be read.",
-        "A reference is no address: no address",
-        "Attributes that stayed at the source: size-in-bytes 1.",
+        "A reference is not a valid URL: no address",
+        "Attributes that were not imported: size-in-bytes 1.",
     ] {
         assert!(body.contains(part), "{part:?} is not in {body:?}");
     }
@@ -236,12 +236,12 @@ fn restrictions_are_detected_in_all_encodings() {
     assert_rejected(json!({"Tag": tags(&["tlp:clear", "iep2-policy:tlp=\"red\""])}), "TLP:RED");
     assert_rejected(
         json!({"Tag": tags(&["tlp:clear", "de-vs:Einstufung=\"GEHEIM\""])}),
-        "not known here (de-vs:Einstufung",
+        "unknown marking (de-vs:Einstufung",
     );
     for restricted in [json!("0"), json!(4.0), json!(" 4 "), json!("my organisation"), json!([1]), json!(9)] {
-        assert_rejected(json!({"distribution": restricted}), "kept to named organisations");
+        assert_rejected(json!({"distribution": restricted}), "restricted to named organisations");
     }
-    assert_rejected(json!({"SharingGroup": {"name": "x"}}), "kept to named organisations");
+    assert_rejected(json!({"SharingGroup": {"name": "x"}}), "restricted to named organisations");
     let open =
         draft(&event(json!({"distribution": 3.0, "Tag": tags(&["tlp:white", "PAP : AMBER"])})), &unlabelled_is_clear());
     assert_eq!((open.tlp, &open.handling[..]), (Tlp::Clear, &[Handling::PapAmber][..]));
@@ -296,7 +296,7 @@ fn analyst_data_is_imported_or_counted() {
     let draft = draft(&event, &ImportDefaults::default());
     assert_eq!(draft.timeline[0].text, "Seen in Kaunas too");
     let body = draft.body.expect("has a body");
-    for part in ["incident, cause: phishing", "incident: Night shift", "`a.example`: seen without harm"] {
+    for part in ["incident, cause: phishing", "incident: Night shift", "`a.example`: reported as a false positive"] {
         assert!(body.contains(part), "{part:?} is not in {body:?}");
     }
     let file = json!({"Event": event}).to_string();

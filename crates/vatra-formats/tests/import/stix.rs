@@ -160,9 +160,9 @@ fn all_marking_encodings_determine_tlp() {
     let extended = json!({"extensions": {"extension-definition--1": {"tlp_2_0": "red"}}});
     let rejected = [
         (json!({"object_marking_refs": [CLEAR, AMBER_STRICT]}), None, "TLP:AMBER+STRICT"),
-        (json!({"object_marking_refs": [CLEAR, own]}), None, "not known here (marking-definition--"),
-        (json!({"object_marking_refs": [CLEAR, 7]}), None, "not known here (7)"),
-        (json!({"object_marking_refs": CLEAR, "granular_markings": [{"marking_ref": own}]}), None, "not known here"),
+        (json!({"object_marking_refs": [CLEAR, own]}), None, "unknown marking (marking-definition--"),
+        (json!({"object_marking_refs": [CLEAR, 7]}), None, "unknown marking (7)"),
+        (json!({"object_marking_refs": CLEAR, "granular_markings": [{"marking_ref": own}]}), None, "unknown marking"),
         (json!({"object_marking_refs": [CLEAR, own]}), Some(definition(extended)), "TLP:RED"),
         (
             json!({"granular_markings": [{"marking_ref": AMBER_STRICT, "selectors": ["name"]}]}),
@@ -395,7 +395,7 @@ fn opencti_markings_are_recognised() {
     assert_eq!(outcome(json!({"definition_type": "iep", "definition": {}})), Err(ProblemCause::UnknownMarking));
     let granted = json!({"extensions": {"x": {"granted_refs": [OWNER]}}});
     let problem = all(&bundle(json!([indicator(1, granted)])), Format::Stix, &unlabelled_is_clear()).remove(0).result;
-    assert!(problem.is_err_and(|problem| problem.detail.contains("kept to named organisations")));
+    assert!(problem.is_err_and(|problem| problem.detail.contains("restricted to named organisations")));
 }
 
 #[test]

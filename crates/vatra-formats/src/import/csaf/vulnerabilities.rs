@@ -40,7 +40,7 @@ pub(super) fn read(builder: &mut DraftBuilder, vulnerabilities: &[Fields<'_>], p
         let (id, score) = (vulnerability_id(vulnerability), highest_score(vulnerability));
         match &id {
             Some(id) => builder.add_vulnerability(id),
-            None => builder.add_note("A vulnerability has no number."),
+            None => builder.add_note("A vulnerability has no ID."),
         }
         let weaknesses = vulnerability.objects("cwe").into_iter().chain(vulnerability.objects("cwes"));
         for weakness in weaknesses.filter_map(|weakness| weakness.text("id")) {

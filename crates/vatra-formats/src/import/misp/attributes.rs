@@ -192,7 +192,7 @@ impl AttributeMapper<'_> {
         }
         let is_false_positive = |sighting: &Fields<'_>| sighting.number("type") == Some(1);
         if attribute.objects("Sighting").iter().any(is_false_positive) {
-            self.builder.add_remark(kind, value, "seen without harm, says a sighting of type false positive");
+            self.builder.add_remark(kind, value, "reported as a false positive by a sighting");
         }
     }
 
@@ -220,10 +220,10 @@ impl AttributeMapper<'_> {
         builder.add_count_note(self.restricted, "attributes with a stricter label or distribution were left out.");
         builder.add_count_note(self.relabelled, "attributes had a stricter label or distribution at the source.");
         builder.add_count_note(self.unreadable, "attributes or objects could not be read.");
-        builder.add_count_note(self.excess, "more attributes or objects were not looked at.");
+        builder.add_count_note(self.excess, "more attributes or objects were not processed.");
         if !self.unsupported.is_empty() {
             let kinds: Vec<String> = self.unsupported.iter().map(|(kind, count)| format!("{kind} {count}")).collect();
-            builder.add_note(&format!("Attributes that stayed at the source: {}.", kinds.join(", ")));
+            builder.add_note(&format!("Attributes that were not imported: {}.", kinds.join(", ")));
         }
         match self.only_vulnerabilities && builder.has_vulnerabilities() {
             true => EventTopic::Vulnerabilities,

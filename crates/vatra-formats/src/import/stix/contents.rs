@@ -224,7 +224,7 @@ impl<'c, 'a> PartCollector<'c, 'a> {
         let content = match kind {
             "sighting" => {
                 let negative = remark.is_true("x_opencti_negative");
-                let word = if negative { "Seen without harm" } else { "Sighted" };
+                let word = if negative { "False positive" } else { "Sighted" };
                 let count = remark.text("count").map(|count| format!(", {count} times")).unwrap_or_default();
                 format!("{word}{count}. {}", text("description"))
             }
@@ -271,7 +271,7 @@ impl<'c, 'a> PartCollector<'c, 'a> {
 
     /// Records the name and description of a part for listing in the body.
     fn list_in_body(&mut self, kind: &str, part: &Fields<'a>) {
-        let name = observables::name(part).unwrap_or_else(|| "one without a name".into());
+        let name = observables::name(part).unwrap_or_else(|| "unnamed".into());
         let name = single_line(&name, NAME_CHARS_MAX).text;
         if let Some(description) = part.text("description") {
             self.described.insert(format!("\n- {name}: {}", single_line(&description, DESCRIPTION_CHARS_MAX).text));
@@ -289,7 +289,7 @@ impl<'c, 'a> PartCollector<'c, 'a> {
             }
         }
         if !text.is_empty() {
-            push_paragraph(&mut self.builder.body, &format!("It is also about:\n{text}"));
+            push_paragraph(&mut self.builder.body, &format!("Related objects:\n{text}"));
         }
         let mut bytes = 0;
         let kept = self.described.iter().take_while(|part| {
@@ -298,7 +298,7 @@ impl<'c, 'a> PartCollector<'c, 'a> {
         });
         let kept: Vec<&str> = kept.map(String::as_str).collect();
         if !kept.is_empty() {
-            push_paragraph(&mut self.builder.body, &format!("What the source says of them:\n{}", kept.concat()));
+            push_paragraph(&mut self.builder.body, &format!("Descriptions from the source:\n{}", kept.concat()));
         }
         let sentences = [
             (self.restricted, "objects with a stricter label were left out."),
@@ -306,7 +306,7 @@ impl<'c, 'a> PartCollector<'c, 'a> {
             (self.revoked, "objects were withdrawn by their source and left out."),
             (self.missing, "objects that it refers to are not in the bundle."),
             (self.too_many, "more objects were left out."),
-            (self.described.len() - kept.len(), "more descriptions stayed at the source."),
+            (self.described.len() - kept.len(), "more descriptions were not imported."),
         ];
         for (count, sentence) in sentences {
             self.builder.add_count_note(count, sentence);
