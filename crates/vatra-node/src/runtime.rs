@@ -14,6 +14,7 @@ pub(crate) mod ingest;
 pub(crate) mod lifecycle;
 pub(crate) mod links;
 pub(crate) mod mailbox;
+pub(crate) mod names;
 pub(crate) mod peer_policy;
 pub(crate) mod rate_limit;
 pub(crate) mod scrub;

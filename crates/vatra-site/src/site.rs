@@ -49,6 +49,11 @@ pub trait Host: Send + Sync + 'static {
     /// Returns whether the key of `node` is permanently revoked.
     fn is_revoked(&self, node: &NodeKey) -> bool;
 
+    /// Returns the name of `node` for log messages. The default is its abbreviated key.
+    fn display_name(&self, node: &NodeKey) -> String {
+        node.short()
+    }
+
     /// Sends `bytes` to a sibling, which must pass them to [`Site::receive`]. Returns `false` if there is no link.
     fn send(&self, node: NodeKey, bytes: Vec<u8>) -> bool;
 

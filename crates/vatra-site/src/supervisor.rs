@@ -191,7 +191,8 @@ impl Supervisor {
                 && leader.replace(id) != Some(id)
                 && !siblings.is_empty()
             {
-                tracing::info!(leader = %key, term = metrics.current_term, "the site's Raft group has a new leader");
+                let name = self.shared.host.display_name(&key);
+                tracing::info!(leader = %name, term = metrics.current_term, "the site's Raft group has a new leader");
             }
             let is_member = metrics.membership_config.nodes().next().is_some();
             let statuses = match monitor.surveyed {

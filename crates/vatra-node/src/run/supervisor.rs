@@ -64,6 +64,7 @@ pub(super) fn start_threads(
         links: shared.links.clone(),
         origins: shared.views.origins.clone(),
         metrics: shared.metrics.clone(),
+        trust: shared.trust.clone(),
     };
     let guard = |component: &'static str, must_not_exit: bool| FaultGuard {
         component,

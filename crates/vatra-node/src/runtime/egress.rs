@@ -14,7 +14,9 @@ use vatra_transport::{Lane, Mesh, SendError};
 
 use crate::core::Request;
 use crate::health::metrics::Metrics;
+use crate::runtime::ingest::SharedTrust;
 use crate::runtime::links::{Links, Sender, encode};
+use crate::runtime::names::current_name_of;
 use crate::runtime::serve_queue::ServeQueue;
 
 /// Maximum number of stored entries that one request scans before yielding to other requests.
@@ -26,6 +28,7 @@ pub(crate) struct Egress {
     pub(crate) links: Arc<Links>,
     pub(crate) origins: Arc<Origins>,
     pub(crate) metrics: Arc<Metrics>,
+    pub(crate) trust: SharedTrust,
 }
 
 impl Egress {
@@ -44,7 +47,8 @@ impl Egress {
                 Ok(None) => serve_queue.done(peer),
                 Ok(Some(rest)) => serve_queue.requeue(peer, rest),
                 Err(error) => {
-                    tracing::debug!(peer = %peer.short(), error = format!("{error:#}"), "abandoned catch-up response");
+                    let name = current_name_of(&self.trust, &peer);
+                    tracing::debug!(peer = %name, error = format!("{error:#}"), "abandoned catch-up response");
                     serve_queue.done(peer);
                 }
             }

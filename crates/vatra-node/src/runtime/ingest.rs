@@ -26,6 +26,7 @@ use crate::runtime::driver::DriverInput;
 use crate::runtime::fair_queue::FairQueue;
 use crate::runtime::links::Links;
 use crate::runtime::mailbox::{Mailbox, Source, Urgency, Weight};
+use crate::runtime::names::current_name_of;
 use crate::runtime::rate_limit::{OriginRate, PushRateLimiter};
 use crate::site::is_sibling;
 
@@ -205,7 +206,7 @@ impl Ingest {
             Message::Site { bytes } => {
                 let site = self.site.as_ref().filter(|(_, me)| trust.node(&node).is_some_and(|by| is_sibling(me, by)));
                 let (site, _) =
-                    site.ok_or(Reject::Unexpected("a site message from another site or on the wrong lane"))?;
+                    site.ok_or(Reject::Unexpected("site message from another site or on the wrong lane"))?;
                 site.receive(node, &bytes).map_err(|error| malformed(error.to_string()))?;
                 Vec::new()
             }
@@ -228,7 +229,7 @@ impl Ingest {
         let last = self.last_logged.get(&node);
         if last.is_none_or(|last| now.duration_since(*last) >= REJECTION_LOG_INTERVAL) {
             self.last_logged.insert(node, now);
-            tracing::warn!(peer = %node.short(), %reject, "rejected frame");
+            tracing::warn!(peer = %current_name_of(&self.trust, &node), %reject, "rejected frame");
         }
     }
 }

@@ -12,9 +12,10 @@ use vatra_transport::{Frame, Frames, LOW_BANDWIDTH_RTT, LinkEvent, LinkEvents, M
 
 use crate::runtime::clock::wall;
 use crate::runtime::driver::DriverInput;
-use crate::runtime::ingest::Ingest;
+use crate::runtime::ingest::{Ingest, SharedTrust};
 use crate::runtime::links::{Disconnect, Links};
 use crate::runtime::mailbox::{Mailbox, Source, Urgency, Weight};
+use crate::runtime::names::current_name_of;
 
 /// Interval between round-trip time reports to the core.
 const RTT_REPORT_INTERVAL: Duration = Duration::from_secs(1);
@@ -33,7 +34,7 @@ pub(crate) async fn run(
         tokio::select! {
             biased;
             event = link_events.recv() => match event {
-                Some(event) => handle_link_event(event, &mailbox, &links).await,
+                Some(event) => handle_link_event(event, &mailbox, &links, &ingest.trust).await,
                 None => return,
             },
             frame = control.recv() => match frame {
@@ -44,28 +45,29 @@ pub(crate) async fn run(
     }
 }
 
-async fn handle_link_event(event: LinkEvent, mailbox: &Mailbox<DriverInput>, links: &Links) {
+async fn handle_link_event(event: LinkEvent, mailbox: &Mailbox<DriverInput>, links: &Links, trust: &SharedTrust) {
+    let name = |node: NodeKey| current_name_of(trust, &node);
     match event {
         LinkEvent::Up { node, link, remote, dialed_by_us, rtt } => {
-            tracing::info!(peer = %node.short(), %remote, dialed_by_us, "link up");
+            tracing::info!(peer = %name(node), %remote, dialed_by_us, "link up");
             links.up(node, link);
             let cost = if rtt >= LOW_BANDWIDTH_RTT { Cost::Metered } else { Cost::Wan };
             post(mailbox, node, DriverInput::LinkUp { node, link, cost }).await;
         }
         LinkEvent::Down { node, link, reason } => {
-            tracing::info!(peer = %node.short(), %reason, "link down");
+            tracing::info!(peer = %name(node), %reason, "link down");
             links.record_disconnect(node, Disconnect { at: wall(), reason: reason.to_string() });
             post(mailbox, node, DriverInput::LinkDown { node, link }).await;
         }
         LinkEvent::Rejected { node, remote, reason, count } => {
-            tracing::warn!(peer = %node, %remote, %reason, count, "rejected connection");
+            tracing::warn!(peer = %name(node), key = %node, %remote, %reason, count, "rejected connection");
             links.record_rejection(node, Disconnect { at: wall(), reason: format!("rejected: {reason}") });
         }
         LinkEvent::KeyShared { node, holders: [one, other], reported_by: None } => {
-            tracing::warn!(peer = %node, %one, %other, "two processes are using a peer's key");
+            tracing::warn!(peer = %name(node), key = %node, %one, %other, "two processes are using a peer's key");
         }
         LinkEvent::KeyShared { holders: [one, other], reported_by: Some(peer), .. } => {
-            tracing::warn!(reported_by = %peer, %one, %other, "two processes are using this node's key");
+            tracing::warn!(reported_by = %name(peer), %one, %other, "two processes are using this node's key");
         }
     }
 }

@@ -7,7 +7,7 @@ use vatra_model::{Incarnation, LogId, NodeKey, Seq, WallMs};
 use vatra_projection::entry_codec::unpack_header;
 use vatra_projection::incarnations;
 use vatra_projection::views::Views;
-use vatra_replica::{ReplicaStatus, Trust};
+use vatra_replica::ReplicaStatus;
 use vatra_store::Health;
 
 use super::{NodeService, roster, status};
@@ -18,6 +18,7 @@ use crate::health::{
 };
 use crate::maintenance::revoked;
 use crate::runtime::clock::wall;
+use crate::runtime::names::name_of;
 
 /// Returns the logs written with this node's key, and their heights.
 pub(super) fn own_logs(replica: &ReplicaStatus) -> Vec<(LogId, u64)> {
@@ -176,14 +177,6 @@ impl NodeService {
             commits_failed: count(&metrics.commits_failed),
             panics: count(&metrics.projector.panics),
         }
-    }
-}
-
-/// Formats a node as `LT/lt-1`, or as its abbreviated key if its certificate is unknown.
-fn name_of(trust: &Trust, node: &NodeKey) -> String {
-    match trust.node(node) {
-        Some(certificate) => format!("{}/{}", certificate.member, certificate.node),
-        None => node.short(),
     }
 }
 

@@ -19,6 +19,7 @@ use crate::runtime::driver::DriverInput;
 use crate::runtime::ingest::SharedTrust;
 use crate::runtime::links::{Links, encode};
 use crate::runtime::mailbox::{Mailbox, Urgency, Weight};
+use crate::runtime::names::name_of;
 
 /// The node resources that the site's Raft group uses.
 pub(crate) struct SiteHost {
@@ -74,6 +75,10 @@ impl Host for SiteHost {
                 && (self.listen.ip().is_unspecified() || address.ip() == self.listen.ip())
         };
         member.addresses.iter().any(|address| address.parse().map_or(true, |address| !is_own(address)))
+    }
+
+    fn display_name(&self, node: &NodeKey) -> String {
+        name_of(&self.trust(), node)
     }
 
     fn is_revoked(&self, node: &NodeKey) -> bool {

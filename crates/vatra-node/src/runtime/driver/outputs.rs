@@ -21,6 +21,7 @@ use crate::core::{CoreInput, Output, Request};
 use crate::runtime::clock::wall;
 use crate::runtime::egress::frames_of;
 use crate::runtime::links::{Disconnect, Sender, encode};
+use crate::runtime::names::name_of;
 
 /// Duration of the ban that forces a peer's link to reconnect.
 const RECONNECT_BAN: Duration = Duration::from_millis(500);
@@ -72,7 +73,7 @@ impl Driver {
             }
             Output::Close { peer, reason } => {
                 self.shared.metrics.count_rejection(&reason);
-                tracing::warn!(peer = %peer.short(), %reason, "rejected peer; closing link");
+                tracing::warn!(peer = %self.display_name(&peer), %reason, "rejected peer; closing link");
                 let truncated = reason.to_string().chars().take(REJECT_REASON_BYTES_MAX / 4).collect();
                 self.send(peer, &Message::Rejected { reason: truncated });
                 let close_at = Instant::now() + CLOSE_GRACE;
@@ -143,11 +144,11 @@ impl Driver {
             // Reconnecting would only send the same oversized message again.
             Err(error @ SendError::TooLarge { .. }) => {
                 self.shared.metrics.unsent.inc();
-                tracing::error!(peer = %peer.short(), %error, "dropped oversized control message");
+                tracing::error!(peer = %self.display_name(&peer), %error, "dropped oversized control message");
             }
             Err(error) => {
                 // A lost hello or frontier is never retransmitted on the same link, but a new link sends both again.
-                tracing::warn!(peer = %peer.short(), %error, "failed to queue control message; reconnecting link");
+                tracing::warn!(peer = %self.display_name(&peer), %error, "failed to queue control message; reconnecting link");
                 let now = Instant::now();
                 self.neighbours.bans.add(peer, now, now + RECONNECT_BAN);
             }
@@ -168,7 +169,7 @@ impl Driver {
                     Err(SendError::NoLink) => {}
                     Err(error) => {
                         shared.metrics.shed.inc();
-                        tracing::debug!(peer = %peer.short(), %error, "dropped push; catch-up will deliver it");
+                        tracing::debug!(peer = %self.display_name(&peer), %error, "dropped push; catch-up will deliver it");
                         self.late_inputs.push(CoreInput::Replica(Input::Shed { peer: *peer }));
                     }
                 }
@@ -206,9 +207,9 @@ impl Driver {
                 self.shared.metrics.fork_checks_dropped.inc();
                 tracing::debug!(%log, "skipped fork check; too many are pending");
             }
-            Event::NewIncarnation { incarnation, reason: why } => tracing::warn!(
+            Event::NewIncarnation { incarnation, reason } => tracing::warn!(
                 incarnation = incarnations::format_incarnation(incarnation),
-                why = incarnations::describe_reason(why),
+                reason = incarnations::describe_reason(reason),
                 "opened new incarnation; missing entries of the previous one will be fetched from peers"
             ),
             Event::CharterInstalled { epoch } => {
@@ -225,15 +226,12 @@ impl Driver {
             Event::ClockSkew { peer, ahead_ms } => {
                 tracing::warn!(peer = %self.display_name(&peer), ahead_ms, "peer clock is skewed");
             }
-            Event::FileImported { new, duplicates: held } => tracing::debug!(new, held, "imported bundle entries"),
+            Event::FileImported { new, duplicates } => tracing::debug!(new, duplicates, "imported bundle entries"),
             Event::CaughtUp { log, height } => tracing::debug!(%log, height, "caught up"),
         }
     }
 
     fn display_name(&self, node: &NodeKey) -> String {
-        match self.core.replica().trust().node(node) {
-            Some(certificate) => format!("{}/{}", certificate.member, certificate.node),
-            None => node.short(),
-        }
+        name_of(self.core.replica().trust(), node)
     }
 }
