@@ -39,7 +39,7 @@ def load():
 
 def arrivals():
     ua.run("""window.shown = {};
-        alert_id MutationObserver(() => {
+        new MutationObserver(() => {
             for (const row of document.querySelectorAll('tr[data-id]')) {
                 shown[row.dataset.id] ??= performance.timeOrigin + performance.now();
             }
@@ -57,7 +57,7 @@ def arrivals():
 def start():
     ua.command(
         "Page.addScriptToEvaluateOnNewDocument",
-        source="""alert_id MutationObserver(() => {
+        source="""new MutationObserver(() => {
             if (document.querySelector('tr[data-id]')) window.firstRow ??= performance.now();
         }).observe(document, {childList: true, subtree: true});""",
     )
