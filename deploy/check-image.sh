@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# `make image-check` runs this: it starts the image of dist/ alone, then the lab of compose.yaml, and uses both.
+# Smoke test for `make image-check`: tests the image in dist/ as a single container, then the lab in compose.yaml.
 #
-# It takes a Docker engine and Compose (Debian: docker.io and docker-compose). Where no engine runs, root starts one for as
-# long as the check takes, with processes and a network of its own.
+# Requires Docker Engine and Compose (Debian: docker.io and docker-compose). If no engine is running, the script starts a
+# temporary one in separate PID and network namespaces, which requires root.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
@@ -29,10 +29,10 @@ clean() {
 } >/dev/null 2>&1
 trap clean EXIT
 
-# Tries a line of shell for a minute.
-within_a_minute() {
+# Retries a shell command until it succeeds, for up to a minute.
+wait_until() {
   for _ in {1..60}; do if eval "$1" >/dev/null 2>&1; then return; fi; sleep 1; done
-  echo "not within a minute: $1" >&2
+  echo "timed out after 60 s: $1" >&2
   exit 1
 }
 is_healthy() { test "$(docker inspect -f '{{.State.Health.Status}}' "$1")" = healthy; }
@@ -40,10 +40,10 @@ publish() {
   docker exec "$1" vatra alert publish --dir "$2" --kind outage --severity minor --sector energy --tlp green --title "$3"
 }
 
-step "the image alone: no root, nothing to write to but its volume"
+step "single container: non-root user, read-only except for its volume"
 docker load -qi dist/vatra_*.image.tar
 size=$(docker image inspect -f '{{.Size}}' vatra)
-echo "$size bytes, unpacked, of 30000000 at most"
+echo "$size bytes unpacked (maximum 30000000)"
 test "$size" -le 30000000
 vatra() { docker run --rm --read-only --cap-drop all -v vatra-check:/var/lib/vatra vatra "$@"; }
 vatra join request --code UA --name Ukraine --address 192.0.2.1:4100 --dir node --node ua-1
@@ -51,31 +51,31 @@ vatra charter found --federation Check --member ua-keys --out check.charter ua.j
 vatra join accept check.charter --dir node
 start() { docker run -d --name vatra-check --read-only --cap-drop all -v vatra-check:/var/lib/vatra vatra; }
 start
-within_a_minute 'is_healthy vatra-check'
+wait_until 'is_healthy vatra-check'
 docker top vatra-check -o uid,pid,args | grep '^ *65532 .*vatra node run'
-publish vatra-check node "Kept over a restart"
+publish vatra-check node "Survives a restart"
 
-step "it stops in good order, and another container goes on with its volume"
+step "graceful shutdown, then a new container on the same volume"
 docker stop vatra-check
 test "$(docker inspect -f '{{.State.ExitCode}}' vatra-check)" = 0
 docker rm vatra-check
 start
-within_a_minute 'is_healthy vatra-check'
-docker exec vatra-check vatra alert list --dir node | grep "Kept over a restart"
+wait_until 'is_healthy vatra-check'
+docker exec vatra-check vatra alert list --dir node | grep "Survives a restart"
 
-step "the lab: six nodes"
+step "Compose lab: six nodes"
 "${compose[@]}" up -d
-for node in {ua,lt,pl}-{1,2}; do within_a_minute "is_healthy $node"; done
-within_a_minute 'docker exec ua-1 vatra status --dir ua-1 | grep "5 of 5 links up"'
+for node in {ua,lt,pl}-{1,2}; do wait_until "is_healthy $node"; done
+wait_until 'docker exec ua-1 vatra status --dir ua-1 | grep "5 of 5 links up"'
 curl -fsS http://127.0.0.1:4101/readyz
 publish ua-1 ua-1 "From Ukraine"
-within_a_minute 'docker exec pl-2 vatra alert list --dir pl-2 | grep "From Ukraine"'
+wait_until 'docker exec pl-2 vatra alert list --dir pl-2 | grep "From Ukraine"'
 
-step "one of them cut off, and healed"
+step "partition one node, then heal"
 docker network disconnect vatra-lab pl-2
-within_a_minute 'docker exec ua-1 vatra status --dir ua-1 | grep "4 of 5 links up"'
-publish ua-1 ua-1 "Written meanwhile"
+wait_until 'docker exec ua-1 vatra status --dir ua-1 | grep "4 of 5 links up"'
+publish ua-1 ua-1 "Written during the partition"
 docker network connect --ip 10.41.0.16 vatra-lab pl-2
-within_a_minute 'docker exec pl-2 vatra alert list --dir pl-2 | grep "Written meanwhile"'
+wait_until 'docker exec pl-2 vatra alert list --dir pl-2 | grep "Written during the partition"'
 test "$(docker exec pl-2 vatra digest --dir pl-2)" = "$(docker exec ua-1 vatra digest --dir ua-1)"
-echo "image and lab work"
+echo "image and lab checks passed"

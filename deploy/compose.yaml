@@ -1,16 +1,17 @@
-# A lab of three members with two nodes each, for Docker and Podman. Its keys are for labs only.
+# A lab of three members with two nodes each, for Docker and Podman. Do not use its keys in production.
 #
 #   docker load -i dist/vatra_*.image.tar
 #   docker compose -f deploy/compose.yaml up -d
 #   docker exec ua-1 vatra alert publish --dir ua-1 --kind outage --severity severe --sector energy --tlp green --title "Test"
 #   docker exec pl-2 vatra alert list --dir pl-2
 #
-# Cut PL's second node off, publish more, and heal. Meanwhile its API is out of reach too; `vatra link cut` leaves it.
+# To partition PL's second node, disconnect it, publish more alerts, then reconnect it. This also makes its API
+# unreachable; `vatra link cut` does not.
 #
 #   docker network disconnect vatra-lab pl-2
 #   docker network connect --ip 10.41.0.16 vatra-lab pl-2
 #
-# `docker compose -f deploy/compose.yaml down -v` removes all of it.
+# `docker compose -f deploy/compose.yaml down -v` removes the lab and its data.
 
 x-common: &common
   image: vatra
@@ -22,11 +23,11 @@ x-common: &common
 
 x-node: &node
   <<: *common
-  # Also waits for the lab to be founded.
+  # Restarting also retries until the `lab` service has created the node directories.
   restart: on-failure
 
 services:
-  # Founds the lab once; later it finds it there, says so and ends.
+  # Creates the lab on the first run. On later runs it reports that the lab exists and exits.
   lab:
     <<: *common
     container_name: vatra-lab

@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# `make image` runs this after `make dist`. It makes dist/vatra_VERSION_ARCH.image.tar, which `docker load` and
-# `podman load` take: the program of the package and the libraries that it needs, no shell.
+# Builds dist/vatra_VERSION_ARCH.image.tar for `docker load` and `podman load`. Run by `make image` after `make dist`.
+# The image contains the packaged binary and its shared libraries, and no shell.
 #
-# Two images of one package are equal byte for byte, if the same libraries are installed.
+# The build is reproducible: the same package and the same installed libraries produce a byte-identical image.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 umask 022
@@ -22,7 +22,7 @@ ldd "$work/root/usr/bin/vatra" | grep -o '/[^ ]*' | xargs cp -L --parents -t "$w
 cp -L --parents -t "$work/root" /usr/share/doc/{libc6,libgcc-s1}/copyright
 echo 'vatra:x:65532:65532::/var/lib/vatra:/' > "$work/root/etc/passwd"
 
-# Packs what it is given, whoever owns the files here and whenever they were made.
+# Runs tar with a fixed order and fixed timestamps; callers set the owner. The archive is independent of local file metadata.
 pack() { tar --format=gnu --sort=name --mtime="@$time" --numeric-owner "$@"; }
 pack -C "$work/root" --owner=0 --group=0 -cf "$work/image/layer.tar" .
 pack -C "$work/state" --owner=65532 --group=65532 --mode=700 -rf "$work/image/layer.tar" var/lib/vatra

@@ -1,27 +1,27 @@
 #!/usr/bin/env bash
-# `make dist` runs this. It fills dist/ with what takes no compiler to install:
+# Builds the binary release artefacts in dist/. Run by `make dist`.
 #
-#   vatra_VERSION_ARCH.deb   binary, manual pages, completions, systemd units, and the user that they run as
-#   vatra_VERSION.cdx.json   what is in the binary: an SBOM in CycloneDX
-#   SHA256SUMS               sums of both
+#   vatra_VERSION_ARCH.deb   binary, manual pages, completions, systemd units and their service user
+#   vatra_VERSION.cdx.json   CycloneDX SBOM of the binary
+#   SHA256SUMS               checksums of both files
 #
-# Two builds of one commit by one toolchain are equal byte for byte: whatever has a time has that of the commit, and
-# no path of this machine gets into the binary.
+# The build is reproducible: the same commit and toolchain produce byte-identical files. All timestamps are set to the
+# commit time, and the binary contains no paths from the build host.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 umask 022
 export LC_ALL=C
 
-# Files of a tarball have the time of its commit.
+# In a source tarball, file modification times equal the commit time.
 if [ -z "${SOURCE_DATE_EPOCH:-}" ]; then
   SOURCE_DATE_EPOCH=$(if [ -e .git ]; then git log -1 --format=%ct; else stat -c %Y Cargo.lock; fi)
 fi
 export SOURCE_DATE_EPOCH
-# Messages of dependencies name their source files.
+# Messages in dependencies embed the paths of their source files.
 export RUSTFLAGS="--remap-path-prefix=${CARGO_HOME:-$HOME/.cargo}/registry/src=/crates"
-# A smaller table of relocations.
+# Shrink the relocation table.
 RUSTFLAGS="$RUSTFLAGS -C link-arg=-Wl,-z,pack-relative-relocs"
-# With several threads the packed bytes depend on how many there are.
+# Multi-threaded compression output depends on the number of threads.
 export DPKG_DEB_THREADS_MAX=1
 
 tree=$(mktemp -d)
@@ -30,12 +30,12 @@ chmod 755 "$tree"
 share=$tree/usr/share
 make --no-print-directory install PROFILE=dist PREFIX=/usr DESTDIR="$tree"
 
-# 0.1.0+15f4bbd becomes 0.1.0+20261220.0752.15f4bbd: of two packages apt takes the one with the later commit.
+# 0.1.0+15f4bbd becomes 0.1.0+20261220.0752.15f4bbd: apt then prefers the package built from the later commit.
 build=$("$tree/usr/bin/vatra" --version | cut -d ' ' -f 2)
 version=${build/+/+$(date -u -d "@$SOURCE_DATE_EPOCH" +%Y%m%d.%H%M).}
 architecture=$(dpkg --print-architecture)
 
-# What Debian has in other places or forms.
+# Adapt file locations and formats to Debian conventions.
 gzip -9n "$share"/man/man1/*.1
 mkdir -p "$share/zsh" "$share/doc/vatra/examples"
 mv "$share/zsh/site-functions" "$share/zsh/vendor-completions"
@@ -43,7 +43,7 @@ gzip -9nc CHANGELOG.md > "$share/doc/vatra/changelog.gz"
 install -m 644 deploy/nftables.conf deploy/vatra.rules.yml deploy/grafana.json "$share/doc/vatra/examples/"
 {
   cat LICENSE LICENSE-MIT LICENSE-APACHE
-  printf '\n%s\n\n' "The program contains these works of others, each under its own licence:"
+  printf '\n%s\n\n' "The binary includes the following third-party software, each under its own licence:"
   python3 deploy/sbom.py licences
 } > "$share/doc/vatra/copyright"
 

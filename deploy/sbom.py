@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
-"""Tells what is linked into the binary `vatra`, from Cargo.lock and the crates' own manifests.
+"""Lists the crates linked into the `vatra` binary, using Cargo.lock and the crates' manifests.
 
-    deploy/sbom.py sbom VERSION     an SBOM in CycloneDX 1.6 JSON; its time is SOURCE_DATE_EPOCH
-    deploy/sbom.py licences         who made the parts, and the texts of their licences
+    deploy/sbom.py sbom VERSION     print a CycloneDX 1.6 JSON SBOM, timestamped with SOURCE_DATE_EPOCH
+    deploy/sbom.py licences         print the third-party crates and their licence texts
 """
 
 import json
@@ -20,8 +20,8 @@ def run(*command):
     return subprocess.run(command, cwd=ROOT, check=True, stdout=subprocess.PIPE, text=True).stdout
 
 
-def parts():
-    """The crates in the binary, by id, and which of them each one uses. What only builds or tests is left out."""
+def linked_crates():
+    """Returns the linked crates by ID, and the dependencies of each. Excludes build and test dependencies."""
     host = re.search(r"^host: (.+)$", run("rustc", "-vV"), re.M)[1]
     tree = run("cargo", "tree", "--locked", "--package=vatra", "--edges=normal,no-proc-macro", "--prefix=none")
     linked = {tuple(line.split()[:2]) for line in tree.splitlines() if line}
@@ -36,12 +36,12 @@ def parts():
 
 
 def expression(crate):
-    """The licence as SPDX writes it; older crates have a slash for OR."""
+    """Returns the crate's licence as an SPDX expression. Older crates use a slash instead of OR."""
     return re.sub(r" *[/] *", " OR ", crate["license"] or "NOASSERTION")
 
 
 def sbom(version):
-    crates, uses = parts()
+    crates, uses = linked_crates()
     lock = (ROOT / "Cargo.lock").read_text()
     locked = re.findall(r'name = "(.+)"\nversion = "(.+)"\nsource = .+\nchecksum = "(.+)"', lock)
     sums = {(name, number): checksum for name, number, checksum in locked}
@@ -64,13 +64,13 @@ def sbom(version):
     rust = re.search(r"^release: (.+)$", run("rustc", "-vV"), re.M)[1]
     standard = {"type": "library", "bom-ref": "std", "name": "std", "version": rust}
     standard["licenses"] = [{"expression": "MIT OR Apache-2.0"}]
-    made = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(int(os.environ["SOURCE_DATE_EPOCH"])))
+    timestamp = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(int(os.environ["SOURCE_DATE_EPOCH"])))
     return {
         "bomFormat": "CycloneDX",
         "specVersion": "1.6",
         "version": 1,
         "metadata": {
-            "timestamp": made,
+            "timestamp": timestamp,
             "component": component(program, crates[program]) | {"type": "application", "version": version},
         },
         "components": [component(key, crate) for key, crate in crates.items() if key != program] + [standard],
@@ -81,15 +81,15 @@ def sbom(version):
 
 
 def licences():
-    """Texts that several crates share stand once."""
-    crates, _ = parts()
+    """Prints each crate's licence, then the licence texts. A text shared by several crates is printed once."""
+    crates, _ = linked_crates()
     texts = {}
     for crate in crates.values():
         home = Path(crate["manifest_path"]).parent
         if crate["source"] is None:
             continue
         print(f"{crate['name']} {crate['version']}: {expression(crate)}")
-        # C sources that a crate brings along lie one level below.
+        # Licences of vendored C sources are one directory down.
         for file in sorted([*home.glob("*"), *home.glob("*/*")]):
             if re.match(r"(licen[cs]e|copying|copyright|notice|unlicense)", file.name, re.I) and file.is_file():
                 text = file.read_text(errors="replace").strip()

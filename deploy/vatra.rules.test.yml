@@ -1,26 +1,26 @@
-# `promtool test rules vatra.rules.test.yml`. Each question asks for all alarms that sound at that time, so whatever is not in
-# the answer is shown to stay quiet.
+# Run with `promtool test rules vatra.rules.test.yml`. Each query selects all alerts firing at that time, so it also verifies
+# that no other rule fires.
 rule_files: [vatra.rules.yml]
 evaluation_interval: 1m
 
 tests:
-  - name: what passes by itself or is nobody's business calls nobody
+  - name: transient and expected conditions fire no alerts
     interval: 1m
     input_series:
-      # Away for a minute, and restarted by an upgrade.
+      # The node is down for a minute while an upgrade restarts it.
       - {series: 'up{job="vatra", instance="kyiv-1"}', values: '1x9 0 1x50'}
       - {series: 'process_cpu_seconds_total{job="vatra", instance="kyiv-1"}', values: '100+1x9 _ 1+1x50'}
-      # A link that was down for ten minutes.
+      # A link is down for ten minutes.
       - {series: 'vatra_finding{job="vatra", instance="kyiv-1", code="link-down", severity="warning"}', values: '_x9 1x10 stale'}
-      # LT is out of reach for five minutes, and two grave findings are gone when the node is asked again.
+      # LT is unreachable for five minutes, and two critical findings clear by the next scrape.
       - {series: 'vatra_finding{job="vatra", instance="kyiv-1", code="member-unreachable", severity="warning"}', values: '_x29 1x4 stale'}
       - {series: 'vatra_finding{job="vatra", instance="kyiv-1", code="behind", severity="warning"}', values: '_x29 1x3 stale'}
       - {series: 'vatra_finding{job="vatra", instance="kyiv-1", code="store-read-only", severity="critical"}', values: '_x29 1 stale'}
       - {series: 'vatra_finding{job="vatra", instance="kyiv-1", code="twin", severity="critical"}', values: '_x29 1 stale'}
-      # For the rest of the hour a drill cuts it off: no finding tells of that.
+      # A drill partitions LT for the rest of the hour, which produces no finding.
       - {series: 'vatra_member_reachable{job="vatra", instance="kyiv-1", member="LT"}', values: '0x60'}
       - {series: 'vatra_behind_seconds{job="vatra", instance="kyiv-1", member="LT"}', values: '0+60x60'}
-      # A burst that filled a queue, one slow subscriber, and a bound that is reached while the node catches up.
+      # A burst fills a queue, one subscriber is slow, and a limit is reached during catch-up.
       - {series: 'vatra_pushes_shed_total{job="vatra", instance="kyiv-1"}', values: '0x20 500x40'}
       - {series: 'vatra_api_stream_lagged_total{job="vatra", instance="kyiv-1"}', values: '0x20 1x40'}
       - {series: 'vatra_api_stream_refused_total{job="vatra", instance="kyiv-1"}', values: '0x60'}
@@ -29,36 +29,36 @@ tests:
       - {series: 'vatra_forks_total{job="vatra", instance="kyiv-1"}', values: '2x60'}
     promql_expr_test:
       - {expr: 'count_over_time(ALERTS{alertstate="firing"}[1h])', eval_time: 1h, exp_samples: []}
-      # The question can be answered: alarms were near.
+      # Guard against a vacuous test: eight rules were pending.
       - {expr: 'count(count by (alertname) (count_over_time(ALERTS[1h])))', eval_time: 1h, exp_samples: [{labels: '{}', value: 8}]}
 
-  - name: a node that does not answer, and one that starts again and again
+  - name: a down node and a restarting node fire critical alerts
     interval: 1m
     input_series:
       - {series: 'up{job="vatra", instance="kyiv-1"}', values: '1x4 0x20'}
       - {series: 'up{job="vatra", instance="lviv-1"}', values: '1x24'}
       - {series: 'process_cpu_seconds_total{job="vatra", instance="lviv-1"}', values: '90 91 2 1 3 2 3x18'}
     promql_expr_test:
-      - expr: &sounding count by (alertname, severity, instance, member, code, reason) (ALERTS{alertstate="firing"})
+      - expr: &firing count by (alertname, severity, instance, member, code, reason) (ALERTS{alertstate="firing"})
         eval_time: 4m
         exp_samples: []
-      - expr: *sounding
+      - expr: *firing
         eval_time: 8m
         exp_samples:
           - {labels: '{alertname="VatraNodeDown", severity="critical", instance="kyiv-1"}', value: 1}
           - {labels: '{alertname="VatraRestarting", severity="critical", instance="lviv-1"}', value: 1}
 
-  - name: Prometheus has lost the nodes from its configuration
+  - name: a missing scrape job fires VatraNotWatched
     interval: 1m
     input_series:
       - {series: 'up{job="other", instance="kyiv-1"}', values: '0x20'}
     promql_expr_test:
-      - {expr: *sounding, eval_time: 4m, exp_samples: []}
-      - expr: *sounding
+      - {expr: *firing, eval_time: 4m, exp_samples: []}
+      - expr: *firing
         eval_time: 10m
         exp_samples: [{labels: '{alertname="VatraNotWatched", severity="critical"}', value: 1}]
 
-  - name: every finding has one alarm, as grave as the doctor says
+  - name: each finding fires one alert with the finding's severity
     interval: 1m
     input_series:
       - {series: 'up{job="vatra", instance="kyiv-1"}', values: '1x30'}
@@ -71,13 +71,13 @@ tests:
       - {series: 'vatra_finding{job="vatra", instance="kyiv-1", code="peer-clock", severity="warning"}', values: '2x30'}
       - {series: 'vatra_finding{job="vatra", instance="kyiv-1", code="link-down", severity="warning"}', values: '3x30'}
     promql_expr_test:
-      - expr: *sounding
+      - expr: *firing
         eval_time: 2m
         exp_samples:
           - {labels: '{alertname="VatraCritical", severity="critical", instance="kyiv-1", code="twin"}', value: 1}
           - {labels: '{alertname="VatraDisk", severity="critical", instance="kyiv-1", code="store-read-only"}', value: 1}
           - {labels: '{alertname="VatraDisk", severity="warning", instance="kyiv-1", code="disk-low"}', value: 1}
-      - expr: *sounding
+      - expr: *firing
         eval_time: 20m
         exp_samples:
           - {labels: '{alertname="VatraCritical", severity="critical", instance="kyiv-1", code="twin"}', value: 1}
@@ -89,7 +89,7 @@ tests:
           - {labels: '{alertname="VatraClock", severity="warning", instance="kyiv-1", code="peer-clock"}', value: 1}
           - {labels: '{alertname="VatraWarning", severity="warning", instance="kyiv-1", code="link-down"}', value: 1}
 
-  - name: a member out of reach and one that is late are called by name
+  - name: alerts for unreachable and lagging members identify the member
     interval: 1m
     input_series:
       - {series: 'up{job="vatra", instance="kyiv-1"}', values: '1x30'}
@@ -100,7 +100,7 @@ tests:
       - {series: 'vatra_behind_seconds{job="vatra", instance="kyiv-1", member="LT"}', values: '0x30'}
       - {series: 'vatra_behind_seconds{job="vatra", instance="kyiv-1", member="PL"}', values: '60+60x30'}
     promql_expr_test:
-      - expr: *sounding
+      - expr: *firing
         eval_time: 20m
         exp_samples:
           - {labels: '{alertname="VatraMemberUnreachable", severity="warning", instance="kyiv-1", member="LT"}', value: 1}
@@ -111,10 +111,10 @@ tests:
         exp_alerts:
           - exp_labels: {job: vatra, instance: kyiv-1, member: PL, severity: warning}
             exp_annotations:
-              summary: "kyiv-1 has lacked alerts of PL for 21m 0s"
-              description: "See in `vatra status --dir DIR` which links are up and when it will have caught up."
+              summary: "kyiv-1 has been missing alerts from PL for 21m 0s"
+              description: "Run `vatra status --dir DIR` to see which links are up and when catch-up is expected to finish."
 
-  - name: a fork and a refusal are told once, what goes on is told when it goes on
+  - name: forks and rejections fire immediately, and overload fires only when sustained
     interval: 1m
     input_series:
       - {series: 'up{job="vatra", instance="kyiv-1"}', values: '1x120'}
@@ -124,16 +124,16 @@ tests:
       - {series: 'vatra_api_stream_lagged_total{job="vatra", instance="kyiv-1"}', values: '0+1x60 60x60'}
       - {series: 'vatra_api_stream_refused_total{job="vatra", instance="kyiv-1"}', values: '0x120'}
     promql_expr_test:
-      - expr: *sounding
+      - expr: *firing
         eval_time: 12m
         exp_samples:
           - {labels: '{alertname="VatraFork", severity="warning", instance="kyiv-1"}', value: 1}
           - {labels: '{alertname="VatraRefused", severity="warning", instance="kyiv-1", reason="bad_entry"}', value: 1}
-      - expr: *sounding
+      - expr: *firing
         eval_time: 40m
         exp_samples:
           - {labels: '{alertname="VatraFork", severity="warning", instance="kyiv-1"}', value: 1}
           - {labels: '{alertname="VatraRefused", severity="warning", instance="kyiv-1", reason="bad_entry"}', value: 1}
           - {labels: '{alertname="VatraLinkTooSlow", severity="warning", instance="kyiv-1"}', value: 1}
           - {labels: '{alertname="VatraSubscribersDropped", severity="warning", instance="kyiv-1"}', value: 1}
-      - {expr: *sounding, eval_time: 100m, exp_samples: []}
+      - {expr: *firing, eval_time: 100m, exp_samples: []}

@@ -1,9 +1,9 @@
-# Alarms for Prometheus. docs/operations.md, "Prometheus and Grafana", tells how to load them: nodes are scraped as the job
-# `vatra`. They need nothing but the metrics of the nodes.
+# Prometheus alerting rules for Vatra. See docs/operations/monitoring.md for how to load them. The rules use only the nodes'
+# own metrics, and expect the nodes to be scraped as the job `vatra`.
 #
-# `critical` is worth waking somebody: alerts are not taken, kept or passed on, or soon will not be. `warning` can wait for
-# the day. What a node finds wrong with itself comes by `vatra_finding`, with the doctor's own limits; a code with an alarm
-# of its own is left out of VatraCritical and VatraWarning.
+# `critical` should page the on-call operator: the node is not accepting, storing or replicating alerts, or soon will not be.
+# `warning` can wait until working hours. A node exports the results of its health checks as `vatra_finding`, with the same
+# thresholds as `vatra doctor`. Codes that have a dedicated rule are excluded from VatraCritical and VatraWarning.
 groups:
   - name: vatra
     rules:
@@ -12,100 +12,100 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} does not answer"
-          description: "Run `vatra doctor --dir DIR` on its machine. If the node is well, look at the address and the token that Prometheus has."
+          summary: "{{ $labels.instance }} is not responding"
+          description: "Run `vatra doctor --dir DIR` on its host. If the node is healthy, check the address and token in the Prometheus configuration."
       - alert: VatraNotWatched
         expr: absent(up{job="vatra"})
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "Prometheus asks no node of Vatra, so no other alarm can come"
-          description: "Look for the job `vatra` in the configuration of Prometheus."
+          summary: "Prometheus is not scraping any Vatra node, so no other Vatra rule can fire"
+          description: "Check that the Prometheus configuration has a job named `vatra`."
       - alert: VatraRestarting
         expr: resets(process_cpu_seconds_total{job="vatra"}[30m]) > 2
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} starts again and again"
-          description: "Read the last ERROR in its log: `journalctl -u vatra@NAME -p err`."
+          summary: "{{ $labels.instance }} is restarting repeatedly"
+          description: "Check the last ERROR in its log: `journalctl -u vatra@NAME -p err`."
 
       - alert: VatraCritical
         expr: vatra_finding{severity="critical", code!~"store-read-only|disk-low|api-certificate.*"} > 0
         for: 1m
         annotations:
-          summary: "{{ $labels.instance }} does not take, keep or pass on alerts, or soon will not: {{ $labels.code }}"
-          description: "Run `vatra doctor --dir DIR` there: it says what is wrong and what to do."
+          summary: "{{ $labels.instance }} is not accepting, storing or replicating alerts, or soon will not be: {{ $labels.code }}"
+          description: "Run `vatra doctor --dir DIR` on its host for the cause and the remedy."
       - alert: VatraWarning
         expr: vatra_finding{severity="warning", code!~"disk-low|api-certificate.*|clock|peer-clock|member-unreachable|behind"} > 0
         for: 15m
         annotations:
-          summary: "{{ $labels.instance }} needs a person, while alerts still flow: {{ $labels.code }}"
-          description: "Run `vatra doctor --dir DIR` there: it says what is wrong and what to do."
+          summary: "{{ $labels.instance }} needs operator attention, but is still processing alerts: {{ $labels.code }}"
+          description: "Run `vatra doctor --dir DIR` on its host for the cause and the remedy."
       - alert: VatraDisk
         expr: vatra_finding{code=~"store-read-only|disk-low"} > 0
         for: 1m
         annotations:
-          summary: "The disk of {{ $labels.instance }} {{ if eq $labels.code \"disk-low\" }}is nearly full{{ else }}takes no writes, so nothing can be published there{{ end }}"
-          description: "Make room on the disk of its store. If there is room, `vatra doctor --dir DIR` tells why the disk refuses."
+          summary: "The disk of {{ $labels.instance }} {{ if eq $labels.code \"disk-low\" }}is nearly full{{ else }}is rejecting writes, so the node cannot publish{{ end }}"
+          description: "Free space on the disk that contains the store. If there is free space, run `vatra doctor --dir DIR` to see why writes fail."
       - alert: VatraCertificate
         expr: vatra_finding{code=~"api-certificate.*"} > 0
         for: 5m
         annotations:
-          summary: "The API's certificate of {{ $labels.instance }} {{ if eq $labels.code \"api-certificate\" }}cannot be used{{ else }}expires soon or has expired{{ end }}"
-          description: "Renew it and put it in the same file; the node takes it by itself. Without it consoles elsewhere are cut off."
+          summary: "The API certificate of {{ $labels.instance }} {{ if eq $labels.code \"api-certificate\" }}cannot be used{{ else }}expires soon or has expired{{ end }}"
+          description: "Renew the certificate and replace the file; the node reloads it automatically. Remote consoles cannot connect without it."
       - alert: VatraClock
         expr: vatra_finding{code=~"clock|peer-clock"} > 0
         for: 15m
         annotations:
           summary: "{{ if eq $labels.code \"clock\" }}The clock of {{ $labels.instance }} is wrong{{ else }}The clocks of {{ $labels.instance }} and of another node differ{{ end }} by more than 5 minutes"
-          description: "See whether NTP runs: `timedatectl`. Alerts are accepted all the same, but show wrong times."
+          description: "Check that NTP is running: `timedatectl`. Alerts are still accepted, but their timestamps are wrong."
 
-      # The finding says that a person is needed, which nobody is during a drill; the other metric says whom it is about.
+      # The finding signals that action is needed, and is absent during a drill. The other metric identifies the member.
       - alert: VatraMemberUnreachable
         expr: vatra_member_reachable == 0 and on (job, instance) vatra_finding{code="member-unreachable"}
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} does not hear {{ $labels.member }}, neither directly nor through others"
-          description: "Telephone {{ $labels.member }}: do its nodes run? Until it is back, tell it of grave alerts by telephone."
+          summary: "{{ $labels.instance }} cannot reach {{ $labels.member }}, either directly or through relays"
+          description: "Call {{ $labels.member }} and ask whether its nodes are running. Until it is reachable, report severe alerts to it by telephone."
       - alert: VatraBehind
         expr: vatra_behind_seconds > 0 and on (job, instance) vatra_finding{code="behind"}
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has lacked alerts of {{ $labels.member }} for {{ $value | humanizeDuration }}"
-          description: "See in `vatra status --dir DIR` which links are up and when it will have caught up."
+          summary: "{{ $labels.instance }} has been missing alerts from {{ $labels.member }} for {{ $value | humanizeDuration }}"
+          description: "Run `vatra status --dir DIR` to see which links are up and when catch-up is expected to finish."
 
-      # What the doctor only notes, but a person should know when it happens or goes on.
+      # Conditions that `vatra doctor` reports only as notes, but that an operator should know about when they occur or persist.
       - alert: VatraFork
         expr: increase(vatra_forks_total[1h]) > 0
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has proof that a node wrote two different entries in one place: it was copied, or its key is stolen"
-          description: "`vatra status --dir DIR` names the member: telephone it. Then compare the alerts that are marked `forked`."
+          summary: "{{ $labels.instance }} has proof that a node signed two different entries with the same sequence number: the node was cloned, or its key was stolen"
+          description: "Run `vatra status --dir DIR` to identify the member, and call it. Then compare the alerts marked `forked`."
       - alert: VatraRefused
         expr: increase(vatra_rejects_total{reason!="full"}[1h]) > 0
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} refuses what another node sends: {{ $labels.reason }}"
-          description: "Look for `refused` in its log, which names the node, and ask that node's operator. A healthy federation has none."
+          summary: "{{ $labels.instance }} is rejecting data from another node: {{ $labels.reason }}"
+          description: "Search its log for `rejected` to identify the sending node, and contact that node's operator. A healthy federation has no rejections."
       - alert: VatraLinkTooSlow
         expr: increase(vatra_pushes_shed_total[5m]) > 0
         for: 30m
         labels: {severity: warning}
         annotations:
-          summary: "A link of {{ $labels.instance }} has been too slow for half an hour: alerts arrive late there, but are not lost"
-          description: "See in `vatra status --dir DIR` who is behind, and what else uses that line."
+          summary: "A link of {{ $labels.instance }} has been too slow for 30 minutes: alerts on that link are delayed, but not lost"
+          description: "Run `vatra status --dir DIR` to see which member is behind, and check what other traffic uses that network path."
       - alert: VatraSubscribersDropped
         expr: increase(vatra_api_stream_lagged_total[5m]) + increase(vatra_api_stream_refused_total[5m]) > 0
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} keeps cutting off or refusing programs that follow its alerts"
-          description: "Look whether the SIEM or the desk's program hangs. If there are too many of them, raise `limits.subscribers`."
+          summary: "{{ $labels.instance }} keeps disconnecting or rejecting stream subscribers"
+          description: "Check whether the SIEM or the duty desk's client has stalled. If there are too many subscribers, raise `limits.subscribers`."
       - alert: VatraSinkFails
         expr: vatra_sink_failing + vatra_sink_paused + vatra_sink_dead_letters > 0
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "The sink {{ $labels.sink }} at the site of {{ $labels.instance }} does not get all its alerts"
-          description: "`vatra sink list --dir DIR` says why. They wait in the store."
+          summary: "The sink {{ $labels.sink }} at the site of {{ $labels.instance }} is not receiving all its alerts"
+          description: "Run `vatra sink list --dir DIR` for the cause. Undelivered alerts remain in the store."

@@ -1,11 +1,11 @@
 #!/bin/sh
-# What:      httpx-sse 0.4.3, server-sent events for httpx (Python).
-# Behaviour: A server says when to come back (`retry: 1000` and an empty line), or how far a filtered stream has got
-#            (`id: 9` and an empty line). Each comes out as an event "message" with empty data.
-# Surprise:  The standard gives out nothing for a block without data (WHATWG HTML, section 9.2.6), and browsers do so.
-#            Here `event.json()` raises on the first thing that a healthy server says.
-# Do:        As a server, put `retry` and `id` into blocks that have data. As a client, skip events without data, but
-#            keep their ids.
+# Component:  httpx-sse 0.4.3, a server-sent events client for httpx (Python).
+# Behaviour:  A block that only sets the reconnection time (`retry: 1000` and an empty line) or the position of a filtered
+#             stream (`id: 9` and an empty line) is dispatched as a "message" event with empty data.
+# Expected:   The standard dispatches no event for a block without data (WHATWG HTML, section 9.2.6), and browsers follow
+#             it. With httpx-sse, `event.json()` raises on the first block from a healthy server.
+# Workaround: Servers should send `retry` and `id` in blocks that have data. Clients should skip events without data, but
+#             record their IDs.
 set -eu
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT
@@ -26,7 +26,7 @@ with httpx.Client(transport=server) as client:
 PYTHON
 seen=$("$dir/env/bin/python" "$dir/read.py")
 printf '%s\n' "$seen"
-# Seen: three events, the first and the last with the data ''
+# Observed: three events; the first and the last have empty data.
 [ "$seen" = "message '' ''
 message '8' '{\"severity\": \"extreme\"}'
 message '9' ''" ]

@@ -1,11 +1,11 @@
 #!/bin/sh
-# What:      crate redb 4.5.0.
-# Behaviour: One write meets a full disk and fails, as it should. From then on the open database also refuses to read
-#            whatever is not in its cache, though the disk reads well, and it takes no write when there is room again.
-# Surprise:  SQLite fails the one transaction and goes on. With a warm cache little shows at first: reads of what is
-#            cached still work, so a health check that reads the same row says that all is well.
-# Do:        After an I/O error drop the database and open it again. That writes to the file, so on a disk that stays
-#            full it fails, too: give it a StorageBackend that keeps in memory what is written while opening.
+# Component:  crate redb 4.5.0.
+# Behaviour:  A write to a full disk fails, as it should. The open database then also fails every read that misses its
+#             cache, although the disk is readable, and rejects writes even after space has been freed.
+# Expected:   SQLite fails only that transaction and continues. A warm cache hides the problem at first: cached reads still
+#             succeed, so a health check that always reads the same row passes.
+# Workaround: Drop and reopen the database after an I/O error. Opening writes to the file, so it also fails while the disk
+#             is full; use a StorageBackend that buffers those writes in memory.
 set -eu
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT
@@ -31,7 +31,7 @@ use redb::{Database, Error, ReadableDatabase, StorageBackend, TableDefinition};
 
 const ALERTS: TableDefinition<u64, &str> = TableDefinition::new("alerts");
 
-/// A disk that can be full. Reading always works.
+/// A disk that can simulate being full. Reads always succeed.
 #[derive(Debug)]
 struct Disk {
     bytes: InMemoryBackend,
@@ -39,7 +39,7 @@ struct Disk {
 }
 
 impl Disk {
-    fn room(&self) -> io::Result<()> {
+    fn check_space(&self) -> io::Result<()> {
         if self.is_full.load(SeqCst) { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
     }
 }
@@ -52,15 +52,15 @@ impl StorageBackend for Disk {
         self.bytes.read(offset, out)
     }
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.room()?;
+        self.check_space()?;
         self.bytes.set_len(len)
     }
     fn sync_data(&self) -> io::Result<()> {
-        self.room()?;
+        self.check_space()?;
         self.bytes.sync_data()
     }
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        self.room()?;
+        self.check_space()?;
         self.bytes.write(offset, data)
     }
 }
@@ -79,7 +79,7 @@ fn read(database: &Database) -> Result<bool, Error> {
 fn main() {
     let is_full = Arc::new(AtomicBool::new(false));
     let disk = Disk { bytes: InMemoryBackend::new(), is_full: Arc::clone(&is_full) };
-    // Without a cache it shows at once.
+    // Disable the cache so that the failure appears immediately.
     let database = Database::builder().set_cache_size(0).create_with_backend(disk).unwrap();
     write(&database, 1).unwrap();
     println!("read: {:?}", read(&database));
@@ -87,15 +87,15 @@ fn main() {
     println!("write, disk full: {:?}", write(&database, 2));
     println!("read, disk full: {:?}", read(&database));
     is_full.store(false, SeqCst);
-    println!("write, room again: {:?}", write(&database, 3));
-    println!("read, room again: {:?}", read(&database));
+    println!("write, space freed: {:?}", write(&database, 3));
+    println!("read, space freed: {:?}", read(&database));
 }
 RUST
 seen=$(cargo run --quiet --manifest-path "$dir/Cargo.toml" --target-dir "$dir/target")
 printf '%s\n' "$seen"
-# Seen: the first read and the failed write are as they should be; the three lines after that are PreviousIo
+# Observed: the first read and the failed write are correct; the next three operations fail with PreviousIo.
 [ "$seen" = "read: Ok(true)
 write, disk full: Err(Io(Kind(StorageFull)))
 read, disk full: Err(PreviousIo)
-write, room again: Err(PreviousIo)
-read, room again: Err(PreviousIo)" ]
+write, space freed: Err(PreviousIo)
+read, space freed: Err(PreviousIo)" ]

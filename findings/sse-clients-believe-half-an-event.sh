@@ -1,13 +1,12 @@
 #!/bin/sh
-# What:      sseclient 0.0.27 and sseclient-py 2.1.2, clients for server-sent events (Python).
-# Behaviour: A connection ends in the middle of an event of two lines. sseclient connects again and puts the line that
-#            it has in front of the first event that comes then: two events are read as one. sseclient-py gives out
-#            the half event as a whole one, with its id; whoever saves that id and goes on from there never sees the
-#            rest.
-# Surprise:  The standard says that an event without its empty line at the end is dropped (WHATWG HTML, section
-#            9.2.6).
-# Do:        Put all data of an event into one line: sseclient drops half lines, and half a line of JSON cannot be
-#            parsed. Save an id only after its data was understood.
+# Component:  sseclient 0.0.27 and sseclient-py 2.1.2, server-sent events clients (Python).
+# Behaviour:  The connection closes in the middle of a two-line event. sseclient reconnects and prepends the buffered line
+#             to the next event, merging two events into one. sseclient-py dispatches the partial event as if it were
+#             complete, with its ID; a client that saves that ID and resumes from it never receives the rest.
+# Expected:   The standard requires an event without a terminating empty line to be discarded (WHATWG HTML, section
+#             9.2.6).
+# Workaround: Send all of an event's data on one line: sseclient discards partial lines, and a partial line of JSON does
+#             not parse. Save an ID only after its data has been parsed.
 set -eu
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT
@@ -21,7 +20,7 @@ import http.server
 import threading
 
 WHOLE = b"id: 7\ndata: Substation 4 is down\n\n"
-CUT = b"id: 8\ndata: Do NOT switch\n"  # "data: to line B" and the empty line never come.
+CUT = b"id: 8\ndata: Do NOT switch\n"  # "data: to line B" and the empty line are never sent.
 
 
 class Stream(http.server.BaseHTTPRequestHandler):
@@ -57,11 +56,12 @@ for event in sseclient.SSEClient(requests.get(server.start(), stream=True)).even
     print(event.id, event.data)
 PYTHON
 
-# It also prints an empty line for each lost connection.
+# sseclient also prints an empty line for each lost connection.
 joined=$("$dir/joins/bin/python" "$dir/joins.py" | sed '/^$/d')
 halved=$("$dir/halves/bin/python" "$dir/halves.py")
 printf 'sseclient:\n%s\nsseclient-py:\n%s\n' "$joined" "$halved"
-# Seen: sseclient:    7 Substation 4 is down, then 7 Do NOT switch / Substation 4 is down
+# Observed:
+#       sseclient:    7 Substation 4 is down, then 7 Do NOT switch / Substation 4 is down
 #       sseclient-py: 7 Substation 4 is down, then 8 Do NOT switch
 [ "$joined" = "7 Substation 4 is down
 7 Do NOT switch / Substation 4 is down" ]
