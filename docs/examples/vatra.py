@@ -1,4 +1,4 @@
-"""A client of a Vatra site, in one file and without dependencies. Copy it.
+"""Single-file Vatra client with no dependencies. Copy it into your project.
 
     site = Site(["http://127.0.0.1:4101"], token)
     site.publish("ticket-4711", {"kind": "outage", "title": "Substation tripped", "severity": "severe",
@@ -13,13 +13,13 @@ import json
 import time
 import urllib.parse
 
-SILENCE_MAX = 15  # seconds; a stream has a checkpoint every 5
-PAUSE = 0.25
+SILENCE_MAX = 15  # Socket timeout in seconds. A stream sends a checkpoint every 5 seconds.
+PAUSE = 0.25  # Delay in seconds before trying the next node.
 UNAVAILABLE = (OSError, http.client.HTTPException)
 
 
 class Refused(Exception):
-    """The node would refuse the same call again. `problem` has `detail`, and often `field` and `remedy`."""
+    """The node rejected the request; retrying will not help. `problem` has `detail`, and often `field` and `remedy`."""
 
     def __init__(self, status, problem):
         super().__init__(f"HTTP {status}: {problem.get('detail')}")
@@ -27,30 +27,30 @@ class Refused(Exception):
 
 
 class Site:
-    """The nodes of one site, which all know the token. `tls` is an ssl.SSLContext. One thread uses it at a time."""
+    """Client for the nodes of one site, which must all accept `token`. `tls` is an ssl.SSLContext. Not thread-safe."""
 
     def __init__(self, addresses, token, tls=None):
         self.nodes, self.token, self.tls = [urllib.parse.urlsplit(address) for address in addresses], token, tls
 
     def publish(self, key, alert, seconds=60):
-        """Gives the receipt once the alert is on a node's disk. The same key never makes a second alert."""
+        """Publishes an alert and returns its receipt once it is durable. Reusing `key` never creates a duplicate."""
         deadline = time.monotonic() + seconds
         while True:
             try:
-                with self._send("POST", "alerts", alert, {"Idempotency-Key": key}) as answer:
-                    return json.load(answer)
+                with self._send("POST", "alerts", alert, {"Idempotency-Key": key}) as response:
+                    return json.load(response)
             except UNAVAILABLE:
                 if time.monotonic() > deadline:
                     raise
-                self._turn_to_next_node()
+                self._fail_over()
 
     def follow(self, name, parameters=None):
-        """Yields the events of a subscription for ever: each at least once, and in order for each record."""
+        """Yields a subscription's events indefinitely, at least once each and in order for each record."""
         path, cursor = "stream.ndjson?" + urllib.parse.urlencode({"name": name, **(parameters or {})}), ""
         while True:
             try:
                 with self._send("GET", path, None, {"Last-Event-ID": cursor}) as stream:
-                    # An event that broke off comes again, whole.
+                    # Discard a truncated line. The event is sent again in full after reconnecting.
                     while (line := stream.readline()).endswith(b"\n"):
                         event = json.loads(line)
                         cursor = event["cursor"]
@@ -58,21 +58,21 @@ class Site:
                             yield event
             except UNAVAILABLE:
                 pass
-            self._turn_to_next_node()
+            self._fail_over()
 
     def acknowledge(self, name, event):
-        """This event and all before it are dealt with. False if that was not noted: they may come again."""
+        """Acknowledges this event and all earlier ones. Returns False if that failed; they may then be redelivered."""
         try:
             self._send("POST", f"subscriptions/{name}/acknowledge", {"cursor": event["cursor"]}, {}).close()
             return True
         except UNAVAILABLE:
             return False
-        except Refused as refusal:
-            if refusal.status != 409:
+        except Refused as error:
+            if error.status != 409:
                 raise
             return False
 
-    def _turn_to_next_node(self):
+    def _fail_over(self):
         self.nodes.append(self.nodes.pop(0))
         time.sleep(PAUSE)
 
@@ -84,10 +84,10 @@ class Site:
             connection = http.client.HTTPConnection(node.netloc, timeout=SILENCE_MAX)
         headers |= {"Authorization": f"Bearer {self.token}", "Content-Type": "application/json", "Connection": "close"}
         connection.request(method, f"/api/v1/{path}", None if body is None else json.dumps(body), headers)
-        answer = connection.getresponse()
-        if answer.status < 300:
-            return answer
-        with answer:
-            if answer.status == 429 or answer.status >= 500:
-                raise ConnectionError(f"HTTP {answer.status}: {answer.read().decode()}")
-            raise Refused(answer.status, json.load(answer))
+        response = connection.getresponse()
+        if response.status < 300:
+            return response
+        with response:
+            if response.status == 429 or response.status >= 500:
+                raise ConnectionError(f"HTTP {response.status}: {response.read().decode()}")
+            raise Refused(response.status, json.load(response))

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Plays winter-lantern.toml on four nodes of this machine, two days in five minutes, and writes the report.
+# Runs winter-lantern.toml on four local nodes, compressing two days into five minutes, and writes the report.
 # Usage: play.sh REPORT.html, with `vatra` on the PATH.
 set -eu
 report=$1 script=$(dirname "$0")/winter-lantern.toml lab=$(mktemp -d) nodes= players=
