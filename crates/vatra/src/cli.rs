@@ -19,6 +19,8 @@ mod erase;
 mod exercise;
 mod fields;
 mod fsck;
+mod help;
+mod hints;
 mod inbox;
 mod input;
 mod join;
@@ -71,7 +73,7 @@ enum Command {
     /// Manage this member's contact roster.
     #[command(subcommand)]
     Contact(contact::ContactCommand),
-    /// Show the duty desk summary: new, undelivered and unacknowledged alerts, and contacts to call.
+    /// Show new, undelivered and unacknowledged alerts, and the contacts to call.
     Duty(duty::DutyArgs),
     /// Open a node's web console in the browser and sign in.
     Console(console::ConsoleArgs),
@@ -90,7 +92,7 @@ enum Command {
     Status,
     /// Diagnose a running or stopped node and suggest fixes.
     Doctor(doctor::DoctorArgs),
-    /// Print the digests of the federation's records and of each audience (equal digests mean equal data).
+    /// Print the digests of this node's records (equal digests mean equal data).
     Digest,
     /// Cut and heal links for a partition drill.
     #[command(subcommand)]
@@ -135,11 +137,17 @@ enum Command {
     Man(shell::ManArgs),
 }
 
+/// Returns the command tree, with help headings and examples.
+fn command() -> clap::Command {
+    help::apply(Cli::command())
+}
+
 /// Parses the arguments, runs the command and returns the process exit code.
 pub(crate) fn main() -> ExitCode {
-    let matches = Cli::command().get_matches();
+    let mut command = command();
+    let matches = command.get_matches_mut();
     let code = run(Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()))
-        .unwrap_or_else(|error| exit::report(&error).into());
+        .unwrap_or_else(|error| exit::report(&hints::name_options(error, &command, &matches)).into());
     audit::record_command(&matches, code);
     code
 }
@@ -181,12 +189,8 @@ fn run(cli: Cli) -> anyhow::Result<ExitCode> {
 
 #[cfg(test)]
 mod tests {
-    use clap::CommandFactory;
-
-    use super::Cli;
-
     #[test]
     fn command_tree_is_consistent() {
-        Cli::command().debug_assert();
+        super::command().debug_assert();
     }
 }

@@ -14,6 +14,7 @@ use ureq::{Agent, Body};
 
 pub(crate) use self::tls::TlsArgs;
 use super::exit::usage;
+use super::hints;
 
 /// Maximum size of a non-streaming response body in bytes.
 const RESPONSE_BYTES_MAX: u64 = 64 * 1024 * 1024;
@@ -107,7 +108,7 @@ impl Problem {
             title: text("title").unwrap_or_default(),
             detail: text("detail"),
             field: text("field"),
-            remedy: text("remedy"),
+            remedy: text("remedy").map(|remedy| hints::cli_remedy(&remedy)),
         }
     }
 }

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
-use clap::{Args, Command, CommandFactory};
+use clap::{Args, Command};
 use clap_complete::Shell;
 use clap_mangen::Man;
 
@@ -27,14 +27,14 @@ pub(crate) struct ManArgs {
 /// Prints the completion script for a shell.
 pub(crate) fn completions(args: &CompletionsArgs, out: &mut Printer) -> anyhow::Result<Exit> {
     let mut script = Vec::new();
-    clap_complete::generate(args.shell, &mut super::Cli::command(), "vatra", &mut script);
+    clap_complete::generate(args.shell, &mut super::command(), "vatra", &mut script);
     out.raw(&script)?;
     Ok(Exit::Success)
 }
 
 /// Prints the top-level manual page or, with `--out`, writes one page per command.
 pub(crate) fn man(args: &ManArgs, out: &mut Printer) -> anyhow::Result<Exit> {
-    let mut command = super::Cli::command().disable_help_subcommand(true);
+    let mut command = super::command().disable_help_subcommand(true);
     command.build();
     let Some(dir) = &args.out else {
         out.raw(&render_page(&command)?)?;
@@ -59,7 +59,9 @@ fn write_pages(command: &Command, dir: &Path) -> anyhow::Result<usize> {
 
 /// Renders the manual page of one command. Every page includes the exit codes.
 fn render_page(command: &Command) -> anyhow::Result<Vec<u8>> {
-    let command = command.clone().after_long_help(exit::HELP);
+    let notes = command.get_after_long_help().or(command.get_after_help()).map(ToString::to_string).unwrap_or_default();
+    let notes = if notes.contains(exit::HELP) { notes } else { format!("{notes}\n\n{}", exit::HELP) };
+    let command = command.clone().after_long_help(notes.trim_start().to_owned());
     let mut bytes = Vec::new();
     Man::new(command).manual("Vatra").render(&mut bytes)?;
     Ok(bytes)

@@ -1,0 +1,108 @@
+//! Translation of API errors for the command line.
+//!
+//! The node describes a problem in terms of JSON fields, headers and query parameters. A user of the CLI typed options
+//! instead, so the error and its hint must name those.
+
+use clap::{ArgMatches, Command};
+
+use super::api::{ApiError, Problem};
+
+/// API syntax that occurs in remedies, and its replacement. The replacement runs to the end of the remedy.
+const REMEDY_ENDINGS: &[(&str, &str)] = &[
+    ("from=start", "--from-start"),
+    ("\"takes_over\":", "--take-over"),
+    ("retry with its current ETag", "repeat the command"),
+];
+
+/// Rewrites a remedy from the node so that it names options instead of API syntax.
+pub(super) fn cli_remedy(remedy: &str) -> String {
+    let translate = |(api, cli): &(&str, &str)| Some(format!("{}{cli}", remedy.split_once(api)?.0));
+    REMEDY_ENDINGS.iter().find_map(translate).unwrap_or_else(|| remedy.to_owned())
+}
+
+/// Replaces the field that an API error names with the option of the invoked command that sets it.
+///
+/// Other errors are returned unchanged, as are errors about a field that came from `--file`.
+pub(super) fn name_options(mut error: anyhow::Error, root: &Command, matches: &ArgMatches) -> anyhow::Error {
+    let (mut command, mut matches) = (root, matches);
+    while let Some((name, child_matches)) = matches.subcommand()
+        && let Some(child) = command.find_subcommand(name)
+    {
+        (command, matches) = (child, child_matches);
+    }
+    if let Some(ApiError::Problem(problem)) = error.downcast_mut() {
+        rename_field(problem, command, matches);
+        if command.get_arguments().any(|argument| argument.get_long() == Some("idempotency-key")) {
+            for text in [&mut problem.detail, &mut problem.remedy].into_iter().flatten() {
+                *text = text.replace("Idempotency-Key", "--idempotency-key");
+            }
+        }
+    }
+    error
+}
+
+fn rename_field(problem: &mut Problem, command: &Command, matches: &ArgMatches) {
+    let Some(field) = problem.field.clone() else { return };
+    let Some(option) = option_for(&field, command, matches) else { return };
+    // Keep the path into a structured value, such as `indicators[2].value`: the option alone does not locate it.
+    let name = if field.contains('.') { format!("{option} ({field})") } else { option };
+    if let Some(rest) = problem.detail.as_deref().and_then(|detail| detail.strip_prefix(&field)) {
+        problem.detail = Some(format!("{name}{rest}"));
+    }
+    problem.field = Some(name);
+}
+
+/// Returns the option that sets `field`. An option matches by its clap ID, which is the name of its struct field, or
+/// by its long name.
+fn option_for(field: &str, command: &Command, matches: &ArgMatches) -> Option<String> {
+    let id = field.split(['[', '.']).next()?.to_lowercase();
+    let long = id.replace('_', "-");
+    let argument =
+        command.get_arguments().find(|argument| argument.get_id() == &id || argument.get_long() == Some(&long))?;
+    let is_given = |id: &str| matches.try_contains_id(id).unwrap_or(false);
+    let is_from_file = is_given("file") && !is_given(argument.get_id().as_str());
+    argument.get_long().filter(|_| !is_from_file).map(|long| format!("--{long}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    /// Returns the message for a 422 response about `field` to the command `line`.
+    fn message(line: &str, field: &str) -> String {
+        let problem = Problem::from_json(&json!({"field": field, "detail": format!("{field} is invalid")}), 422);
+        let mut root = crate::cli::command();
+        let matches = root.try_get_matches_from_mut(line.split(' ')).unwrap();
+        name_options(ApiError::Problem(problem).into(), &root, &matches).to_string()
+    }
+
+    #[test]
+    fn errors_name_the_option_that_sets_the_field() {
+        for (field, expected) in [
+            ("countries[0]", "--country"),
+            ("audience", "--to"),
+            ("external_id", "--external-id"),
+            ("Idempotency-Key", "--idempotency-key"),
+            ("indicators[2].value", "--indicator (indicators[2].value)"),
+            ("serial", "serial"),
+        ] {
+            assert_eq!(message("vatra alert publish", field), format!("{expected} is invalid (HTTP 422)"));
+        }
+    }
+
+    #[test]
+    fn fields_from_a_file_keep_their_names() {
+        let line = "vatra alert publish --file alert.json --title T";
+        assert_eq!(message(line, "countries[0]"), "countries[0] is invalid (HTTP 422)");
+        assert_eq!(message(line, "title"), "--title is invalid (HTTP 422)");
+    }
+
+    #[test]
+    fn remedies_name_options() {
+        assert_eq!(cli_remedy("restart with from=start"), "restart with --from-start");
+        assert_eq!(cli_remedy("take it over with \"takes_over\": 7"), "take it over with --take-over");
+        assert_eq!(cli_remedy("choose another name"), "choose another name");
+    }
+}
