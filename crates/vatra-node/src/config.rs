@@ -10,6 +10,9 @@ mod error;
 mod file;
 pub mod keys;
 mod kind;
+#[cfg(test)]
+mod reference;
+mod schema;
 pub mod sealing;
 mod source;
 mod tokens;

@@ -7,18 +7,17 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use serde::Deserialize;
 use toml::Spanned;
 use vatra_api::{Tls, TlsFiles};
 use vatra_model::certificate::{CERTIFICATE_BYTES_MAX, SignedCertificate, check_name};
 use vatra_model::charter::Charter;
-use vatra_model::limits::LINKS_MAX;
 use vatra_model::{MemberCode, NodeKey};
 use vatra_transport::ParseAddressError;
 
 use super::error::ConfigError;
+use super::schema::{self, Integer, Raw, RawPeer, RawTls};
 use super::source::Source;
-use super::tokens::{RawToken, add_tokens};
+use super::tokens::add_tokens;
 use super::values::{EngineKind, LogLevel, PeerSource};
 use super::{
     ApiConfig, CHARTER_FILE, CONFIG_FILE, KEY_FILE, LimitsConfig, MeshConfig, PeerConfig, StoreConfig, TlsConfig,
@@ -47,100 +46,6 @@ pub struct Identity {
     pub certificate: SignedCertificate,
     pub key_file: PathBuf,
     pub charter_file: PathBuf,
-}
-
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Raw {
-    node: RawNode,
-    mesh: RawMesh,
-    api: RawApi,
-    #[serde(default)]
-    store: RawStore,
-    #[serde(default)]
-    peer: Vec<RawPeer>,
-    #[serde(default)]
-    limits: RawLimits,
-    #[serde(default)]
-    log: RawLog,
-    #[serde(default)]
-    sealing: RawSealing,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct RawSealing {
-    #[serde(default)]
-    hold: Vec<Spanned<String>>,
-}
-
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct RawNode {
-    name: Spanned<String>,
-    member: Spanned<String>,
-    site: Spanned<String>,
-    certificate: Spanned<String>,
-    key_file: Option<Spanned<String>>,
-    charter_file: Option<Spanned<String>>,
-}
-
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct RawMesh {
-    listen: Spanned<String>,
-    peers: Option<Spanned<String>>,
-}
-
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct RawApi {
-    listen: Spanned<String>,
-    tls: Option<RawTls>,
-    #[serde(default)]
-    origins: Vec<Spanned<String>>,
-    #[serde(default)]
-    token: Vec<RawToken>,
-}
-
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct RawTls {
-    listen: Spanned<String>,
-    certificate_file: Spanned<String>,
-    key_file: Spanned<String>,
-    client_ca_file: Option<Spanned<String>>,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct RawStore {
-    path: Option<Spanned<String>>,
-    engine: Option<Spanned<String>>,
-    cache_mib: Option<Spanned<toml::Value>>,
-}
-
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct RawPeer {
-    certificate: Spanned<String>,
-    address: Spanned<String>,
-    dial: Option<Spanned<bool>>,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct RawLimits {
-    links: Option<Spanned<toml::Value>>,
-    origin_entries_per_second: Option<Spanned<toml::Value>>,
-    subscribers: Option<Spanned<toml::Value>>,
-    bundle_mib: Option<Spanned<toml::Value>>,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct RawLog {
-    level: Option<Spanned<String>>,
 }
 
 impl ConfigFile {
@@ -258,7 +163,7 @@ impl ConfigFile {
         let store = &self.raw.store;
         let engine = store.engine.as_ref();
         Ok(StoreConfig {
-            path: dir.join(self.file_name("store.path", store.path.as_ref(), "store")?),
+            path: dir.join(self.file_name("store.path", store.path.as_ref(), schema::STORE_DIR)?),
             engine: self.source.enum_value(
                 "store.engine",
                 engine,
@@ -266,7 +171,7 @@ impl ConfigFile {
                 EngineKind::parse,
                 EngineKind::NAMES,
             )?,
-            cache_mib: self.number("store.cache_mib", store.cache_mib.as_ref(), 8, 8, 65_536)?,
+            cache_mib: self.number("store.cache_mib", store.cache_mib.as_ref(), schema::CACHE_MIB)?,
         })
     }
 
@@ -342,10 +247,10 @@ impl ConfigFile {
         let limits = &self.raw.limits;
         let rate = limits.origin_entries_per_second.as_ref();
         Ok(LimitsConfig {
-            links: self.number("limits.links", limits.links.as_ref(), LINKS_MAX, 1, LINKS_MAX)?,
-            origin_entries_per_second: self.number("limits.origin_entries_per_second", rate, 200, 1, 100_000)?,
-            subscribers: self.number("limits.subscribers", limits.subscribers.as_ref(), 4096, 1, 4096)?,
-            bundle_mib: self.number("limits.bundle_mib", limits.bundle_mib.as_ref(), 256, 1, 65_536)?,
+            links: self.number("limits.links", limits.links.as_ref(), schema::LINKS)?,
+            origin_entries_per_second: self.number("limits.origin_entries_per_second", rate, schema::ORIGIN_RATE)?,
+            subscribers: self.number("limits.subscribers", limits.subscribers.as_ref(), schema::SUBSCRIBERS)?,
+            bundle_mib: self.number("limits.bundle_mib", limits.bundle_mib.as_ref(), schema::BUNDLE_MIB)?,
         })
     }
 
@@ -418,17 +323,11 @@ impl ConfigFile {
 
     /// Validates an integer in `min..=max`. The value is deserialised untyped, so that a type error can also state the
     /// range.
-    fn number<T>(
-        &self,
-        key: &str,
-        raw: Option<&Spanned<toml::Value>>,
-        default: T,
-        min: T,
-        max: T,
-    ) -> Result<T, ConfigError>
+    fn number<T>(&self, key: &str, raw: Option<&Spanned<toml::Value>>, bounds: Integer<T>) -> Result<T, ConfigError>
     where
         T: TryFrom<i64> + PartialOrd + std::fmt::Display,
     {
+        let Integer { default, min, max } = bounds;
         let Some(raw) = raw else { return Ok(default) };
         match raw.get_ref().as_integer().map(T::try_from) {
             Some(Ok(number)) if number >= min && number <= max => Ok(number),

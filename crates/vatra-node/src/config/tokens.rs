@@ -4,11 +4,11 @@ use std::io;
 use std::path::Path;
 
 use serde::Deserialize;
-use toml::Spanned;
 use vatra_model::MemberCode;
 use vatra_model::schema::enums::Tlp;
 
 use super::error::ConfigError;
+use super::schema::RawToken;
 use super::source::{Source, one_of};
 use super::{TOKENS_FILE, TokenConfig, TokenRole};
 
@@ -21,17 +21,6 @@ const HEADER: &str = "[[api.token]]";
 /// Comment at the top of a new `tokens.toml`.
 const FILE_COMMENT: &str =
     "# API tokens of this node, managed by `vatra token`. Only their SHA-256 hashes are stored.\n";
-
-/// Unvalidated `[[api.token]]` table.
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct RawToken {
-    name: Spanned<String>,
-    sha256: Spanned<String>,
-    role: Spanned<String>,
-    tlp: Option<Spanned<String>>,
-    may_address: Option<Vec<MemberCode>>,
-}
 
 /// Contents of `tokens.toml`, which holds the tokens created with `vatra token add`.
 #[derive(Debug)]

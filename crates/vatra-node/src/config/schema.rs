@@ -1,0 +1,225 @@
+//! Structure of `node.toml`, before validation.
+//!
+//! Values keep their source location, so that an error can name the line. The doc comments and `schemars` attributes
+//! of these types are the source of `docs/reference/configuration.md`; run `make reference` after changing them.
+
+use serde::Deserialize;
+use toml::Spanned;
+use vatra_model::MemberCode;
+use vatra_model::limits::LINKS_MAX;
+#[cfg(test)]
+use vatra_model::schema::enums::Tlp;
+
+#[cfg(test)]
+use super::values::{EngineKind, LogLevel, PeerSource, TokenRole};
+
+/// Default value and inclusive bounds of an integer setting.
+pub(super) struct Integer<T> {
+    pub default: T,
+    pub min: T,
+    pub max: T,
+}
+
+pub(super) const CACHE_MIB: Integer<usize> = Integer { default: 8, min: 8, max: 65_536 };
+pub(super) const LINKS: Integer<usize> = Integer { default: LINKS_MAX, min: 1, max: LINKS_MAX };
+pub(super) const ORIGIN_RATE: Integer<u32> = Integer { default: 200, min: 1, max: 100_000 };
+pub(super) const SUBSCRIBERS: Integer<usize> = Integer { default: 4096, min: 1, max: 4096 };
+pub(super) const BUNDLE_MIB: Integer<u32> = Integer { default: 256, min: 1, max: 65_536 };
+/// Default store directory, relative to the node directory.
+pub(super) const STORE_DIR: &str = "store";
+
+/// The whole file.
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields)]
+pub(super) struct Raw {
+    pub node: RawNode,
+    pub mesh: RawMesh,
+    pub api: RawApi,
+    #[serde(default)]
+    pub store: RawStore,
+    #[serde(default)]
+    pub peer: Vec<RawPeer>,
+    #[serde(default)]
+    pub limits: RawLimits,
+    #[serde(default)]
+    pub log: RawLog,
+    #[serde(default)]
+    pub sealing: RawSealing,
+}
+
+/// Identity of the node. The name, member and site must match the certificate. Changes require a restart.
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields)]
+pub(super) struct RawNode {
+    /// Name of the node, such as `kyiv-1`.
+    #[cfg_attr(test, schemars(with = "String"))]
+    pub name: Spanned<String>,
+    /// Code of the member that runs the node, such as `UA`.
+    #[cfg_attr(test, schemars(with = "String"))]
+    pub member: Spanned<String>,
+    /// Name of the site that the node belongs to.
+    #[cfg_attr(test, schemars(with = "String"))]
+    pub site: Spanned<String>,
+    /// Node certificate in base64, signed by the member's root key.
+    #[cfg_attr(test, schemars(with = "String"))]
+    pub certificate: Spanned<String>,
+    /// Path of the node key.
+    #[cfg_attr(test, schemars(with = "Option<String>", extend("default" = super::KEY_FILE)))]
+    pub key_file: Option<Spanned<String>>,
+    /// Path of the federation charter.
+    #[cfg_attr(test, schemars(with = "Option<String>", extend("default" = super::CHARTER_FILE)))]
+    pub charter_file: Option<Spanned<String>>,
+}
+
+/// Links to other nodes.
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields)]
+pub(super) struct RawMesh {
+    /// UDP address for QUIC links, such as `0.0.0.0:4100`. A change requires a restart.
+    #[cfg_attr(test, schemars(with = "String"))]
+    pub listen: Spanned<String>,
+    /// Nodes to link with: every node that a member has certified (`charter`), or only those in `[[peer]]` (`listed`).
+    #[cfg_attr(test, schemars(with = "Option<String>", extend("enum" = PeerSource::NAMES, "default" = PeerSource::Charter.as_str())))]
+    pub peers: Option<Spanned<String>>,
+}
+
+/// HTTP API and web console.
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields)]
+pub(super) struct RawApi {
+    /// TCP address of the plain HTTP port, such as `127.0.0.1:4101`. It must be a loopback address, except in a lab. A
+    /// change requires a restart.
+    #[cfg_attr(test, schemars(with = "String"))]
+    pub listen: Spanned<String>,
+    pub tls: Option<RawTls>,
+    /// Web origins that may call the API from a browser (CORS), such as `https://console.example`.
+    #[serde(default)]
+    #[cfg_attr(test, schemars(with = "Vec<String>"))]
+    pub origins: Vec<Spanned<String>>,
+    #[serde(default)]
+    pub token: Vec<RawToken>,
+}
+
+/// Optional second API port with TLS 1.3, for remote clients. A renewed certificate in the same files is loaded
+/// automatically; a change to these keys requires a restart.
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields)]
+pub(super) struct RawTls {
+    /// TCP address of the TLS port, such as `0.0.0.0:4443`.
+    #[cfg_attr(test, schemars(with = "String"))]
+    pub listen: Spanned<String>,
+    /// Path of the certificate chain in PEM format, with the node's certificate first.
+    #[cfg_attr(test, schemars(with = "String"))]
+    pub certificate_file: Spanned<String>,
+    /// Path of the private key in PEM format.
+    #[cfg_attr(test, schemars(with = "String"))]
+    pub key_file: Spanned<String>,
+    /// Path of a CA certificate in PEM format. If it is set, clients must present a certificate from this CA, in
+    /// addition to a token.
+    #[cfg_attr(test, schemars(with = "Option<String>"))]
+    pub client_ca_file: Option<Spanned<String>>,
+}
+
+/// One API token. `vatra token add` writes the same table to `tokens.toml`. The two files together may contain at most
+/// 256 tokens.
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields)]
+pub(super) struct RawToken {
+    /// Unique name of the client, used in logs.
+    #[cfg_attr(test, schemars(with = "String"))]
+    pub name: Spanned<String>,
+    /// SHA-256 hash of the token, as 64 hexadecimal digits. Never store the token itself.
+    #[cfg_attr(test, schemars(with = "String"))]
+    pub sha256: Spanned<String>,
+    /// Role of the client. Each role includes the permissions of those before it.
+    #[cfg_attr(test, schemars(with = "String", extend("enum" = TokenRole::NAMES)))]
+    pub role: Spanned<String>,
+    /// Most restrictive TLP label that the client may read.
+    #[cfg_attr(test, schemars(with = "Option<String>", extend("enum" = Tlp::ALL, "default" = Tlp::Green)))]
+    pub tlp: Option<Spanned<String>>,
+    /// If it is set, the client may create only records that are sealed for a subset of these members.
+    #[cfg_attr(test, schemars(with = "Option<Vec<String>>"))]
+    pub may_address: Option<Vec<MemberCode>>,
+}
+
+/// Local storage. Changes require a restart.
+#[derive(Debug, Default, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields)]
+pub(super) struct RawStore {
+    /// Path of the store directory.
+    #[cfg_attr(test, schemars(with = "Option<String>", extend("default" = STORE_DIR)))]
+    pub path: Option<Spanned<String>>,
+    /// Storage engine. `sled` requires a build with the Cargo feature `sled`. `memory` is for tests and loses all data
+    /// when the node stops.
+    #[cfg_attr(test, schemars(with = "Option<String>", extend("enum" = EngineKind::NAMES, "default" = EngineKind::Redb.as_str())))]
+    pub engine: Option<Spanned<String>>,
+    /// Size of the engine's page cache in MiB.
+    #[cfg_attr(test, schemars(with = "Option<u32>", transform = CACHE_MIB.annotate()))]
+    pub cache_mib: Option<Spanned<toml::Value>>,
+}
+
+/// One explicitly configured peer, usually written by `vatra peer add`. At most 256 are allowed.
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields)]
+pub(super) struct RawPeer {
+    /// Certificate of the peer in base64, as printed by `vatra node show`.
+    #[cfg_attr(test, schemars(with = "String"))]
+    pub certificate: Spanned<String>,
+    /// UDP address of the peer, such as `192.0.2.7:4100` or `node.example.org:4100`. A host name is resolved again for
+    /// each connection attempt, and all its addresses are tried.
+    #[cfg_attr(test, schemars(with = "String"))]
+    pub address: Spanned<String>,
+    /// Whether this node connects to the peer, rather than waiting for the peer to connect.
+    #[cfg_attr(test, schemars(with = "Option<bool>", extend("default" = true)))]
+    pub dial: Option<Spanned<bool>>,
+}
+
+/// Resource limits.
+#[derive(Debug, Default, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields)]
+pub(super) struct RawLimits {
+    /// Maximum number of concurrent links. A change requires a restart.
+    #[cfg_attr(test, schemars(with = "Option<u32>", transform = LINKS.annotate()))]
+    pub links: Option<Spanned<toml::Value>>,
+    /// Maximum sustained rate of pushed entries per origin. Entries above the rate are fetched later by catch-up. 16
+    /// changes count as one entry.
+    #[cfg_attr(test, schemars(with = "Option<u32>", transform = ORIGIN_RATE.annotate()))]
+    pub origin_entries_per_second: Option<Spanned<toml::Value>>,
+    /// Maximum number of concurrent stream subscribers.
+    #[cfg_attr(test, schemars(with = "Option<u32>", transform = SUBSCRIBERS.annotate()))]
+    pub subscribers: Option<Spanned<toml::Value>>,
+    /// Maximum size of an imported bundle in MiB.
+    #[cfg_attr(test, schemars(with = "Option<u32>", transform = BUNDLE_MIB.annotate()))]
+    pub bundle_mib: Option<Spanned<toml::Value>>,
+}
+
+/// Logging to standard error.
+#[derive(Debug, Default, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields)]
+pub(super) struct RawLog {
+    /// Least severe level that is logged. The environment variable `VATRA_LOG` overrides it.
+    #[cfg_attr(test, schemars(with = "Option<String>", extend("enum" = LogLevel::NAMES, "default" = LogLevel::Info.as_str())))]
+    pub level: Option<Spanned<String>>,
+}
+
+/// Encryption of restricted records.
+#[derive(Debug, Default, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields)]
+pub(super) struct RawSealing {
+    /// Codes of other members that are denied the keys to everything that this node seals, for example while their
+    /// sealing key may be compromised.
+    #[serde(default)]
+    #[cfg_attr(test, schemars(with = "Vec<String>"))]
+    pub hold: Vec<Spanned<String>>,
+}
