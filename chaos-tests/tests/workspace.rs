@@ -301,11 +301,30 @@ fn skip_item<'a>(lines: &mut impl Iterator<Item = (usize, &'a str)>) {
 /// Checks that the documented guarantees match the invariant descriptions in the simulator's reports.
 #[test]
 fn every_invariant_is_documented() {
-    let page = fs::read_to_string(root().join("docs/promises.md")).expect("the guarantees page is readable");
+    let page = fs::read_to_string(root().join("docs/concepts/guarantees.md")).expect("the guarantees page is readable");
     for invariant in INVARIANTS.iter().filter(|invariant| !invariant.id.starts_with('P')) {
         let row = format!("| {} | {}", invariant.id, invariant.statement);
-        assert!(page.contains(&row), "docs/promises.md lacks the line {row:?}");
+        assert!(page.contains(&row), "docs/concepts/guarantees.md lacks the line {row:?}");
     }
+}
+
+/// Checks the crate dependency table of the architecture page against [`ALLOWED_DEPENDENCIES`]. `make reference` rewrites it.
+#[test]
+fn generated_reference_is_up_to_date() {
+    let mut table = String::from("<!-- dependencies: begin -->\n| Crate | Depends on |\n|---|---|\n");
+    for (name, dependencies) in ALLOWED_DEPENDENCIES {
+        let list = if dependencies.is_empty() { "none".to_owned() } else { format!("`{}`", dependencies.join("`, `")) };
+        table.push_str(&format!("| `{name}` | {list} |\n"));
+    }
+    let path = root().join("docs/internals/architecture.md");
+    let page = fs::read_to_string(&path).unwrap();
+    let start = page.find("<!-- dependencies: begin -->").expect("the page has the begin marker");
+    let end = page.find("<!-- dependencies: end -->").expect("the page has the end marker");
+    let expected = format!("{}{table}\n{}", &page[..start], &page[end..]);
+    if std::env::var_os("VATRA_UPDATE_REFERENCE").is_some() {
+        fs::write(&path, &expected).unwrap();
+    }
+    assert!(fs::read_to_string(&path).unwrap() == expected, "{} is out of date; run `make reference`", path.display());
 }
 
 fn rust_files(dir: &Path) -> Vec<PathBuf> {
