@@ -93,7 +93,7 @@ mod tests {
     /// Returns the path and the rendered help of every command that can be run.
     fn runnable_help(command: &Command, path: &str) -> Vec<(String, String)> {
         let mut pages = Vec::new();
-        for child in command.get_subcommands() {
+        for child in command.get_subcommands().filter(|child| !child.is_hide_set()) {
             let path = format!("{path} {}", child.get_name());
             if !child.is_subcommand_required_set() {
                 pages.push((path.clone(), child.clone().render_help().to_string()));

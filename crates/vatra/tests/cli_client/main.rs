@@ -83,7 +83,7 @@ fn problem_is_printed_with_field_detail_and_remedy() {
     let node = FakeNode::start(move |_| FakeResponse::json(422, &problem));
     let output = vatra(&node, &PUBLISH);
     assert_eq!(output.status.code(), Some(1));
-    assert_eq!(stderr(&output), "error: title: is 300 characters, at most 256 (HTTP 422)\nhint: shorten it\n");
+    assert_eq!(stderr(&output), "error: --title: is 300 characters, at most 256 (HTTP 422)\nhint: shorten it\n");
 }
 
 #[test]

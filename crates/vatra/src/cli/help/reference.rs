@@ -50,7 +50,7 @@ fn write_command(out: &mut String, command: &Command, path: &[&str]) {
     if !examples.is_empty() {
         let _ = writeln!(out, "\n```sh\n{}\n```", examples.join("\n\n"));
     }
-    for child in command.get_subcommands() {
+    for child in command.get_subcommands().filter(|child| !child.is_hide_set()) {
         write_command(out, child, &[path, &[child.get_name()]].concat());
     }
 }
