@@ -11,7 +11,7 @@ use clap::Parser;
 #[derive(Debug, Parser)]
 #[command(name = "vatra-fuzz", version, max_term_width = 100)]
 struct Arguments {
-    /// Target to fuzz: entry, frame, change, charter, beacon, bundle, saved, or all.
+    /// Target to fuzz: entry, frame, change, charter, beacon, bundle, saved, import, sealed, or all.
     #[arg(default_value = "all")]
     target: String,
     /// Fuzzing time per target, in seconds; 0 only replays the saved corpus.

@@ -50,6 +50,9 @@ fn stopped_node_catches_up() -> anyhow::Result<()> {
     let (status, _) = lab.node_mut(2).stop()?;
     assert_eq!(status.code(), Some(0), "exit code after a graceful stop");
     wait_for_links(&lab, 0, 1)?;
+    lab.wait_until(SECONDS_MAX, "a log message that names the stopped peer", || {
+        Ok(lab.node(0).log()?.lines().any(|line| line.contains("link down") && line.contains("PL/pl-1")))
+    })?;
     ids.extend(publish(&lab, &corpus, 0, 100..130)?);
     ids.extend(publish(&lab, &corpus, 1, 200..230)?);
     lab.start(2)?;

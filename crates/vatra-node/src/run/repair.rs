@@ -79,7 +79,7 @@ impl AutoRepair {
             if !is_logged {
                 let old_store = maintenance::earlier_repair(config);
                 tracing::error!(
-                    kept = old_store.map(|old_store| tracing::field::display(old_store.display().to_string())),
+                    old_store = old_store.map(|old_store| tracing::field::display(old_store.display().to_string())),
                     "store is corrupt and a rebuild was already attempted; check the disk, then run `vatra fsck \
                          --repair`"
                 );
@@ -109,8 +109,8 @@ fn repair(config: &NodeConfig) -> bool {
     let started = Instant::now();
     match maintenance::repair(config, crate::wall(), |_, _| ()) {
         Ok(RepairOutcome { kept, entries, lost }) => {
-            let (took, kept) = (started.elapsed(), kept.display());
-            tracing::warn!(entries, lost, ?took, %kept, "rebuilt store; check the disk, then delete the old store");
+            let (elapsed, old_store) = (started.elapsed(), kept.display());
+            tracing::warn!(entries, lost, ?elapsed, %old_store, "rebuilt store; check the disk, then delete the old store");
             true
         }
         Err(error) => {
