@@ -169,7 +169,7 @@ impl Driver {
                     Err(SendError::NoLink) => {}
                     Err(error) => {
                         shared.metrics.shed.inc();
-                        tracing::debug!(peer = %self.display_name(&peer), %error, "dropped push; catch-up will deliver it");
+                        tracing::debug!(peer = %self.display_name(peer), %error, "dropped push; catch-up will deliver it");
                         self.late_inputs.push(CoreInput::Replica(Input::Shed { peer: *peer }));
                     }
                 }
