@@ -134,7 +134,7 @@ fn import(lab: &Lab, screen: &Screen) -> anyhow::Result<()> {
         let path = extracts_dir().join(name);
         let file = path.to_string_lossy();
         lab.cli(*index)
-            .run(["alert", "import", &file, "--unlabelled-tlp", "green"])?
+            .run(["alert", "import", &file, "--unlabelled-tlp", "green", "--include-unpublished"])?
             .expect_code(0)
             .with_context(|| format!("import {name}"))?;
         screen.note(&format!("{} imported {name}", lab.node(*index).name()));

@@ -330,8 +330,12 @@ fn saved(bytes: &[u8]) {
 }
 
 fn import(bytes: &[u8]) {
-    let defaults =
-        ImportDefaults { unlabelled_tlp: Some(Tlp::Clear), relabel_tlp: Some(Tlp::Green), ..ImportDefaults::default() };
+    let defaults = ImportDefaults {
+        unlabelled_tlp: Some(Tlp::Clear),
+        relabel_tlp: Some(Tlp::Green),
+        include_unpublished: true,
+        ..ImportDefaults::default()
+    };
     for format in Format::ALL {
         let imported: Vec<Imported> = vatra_formats::import(bytes, format, &defaults).collect();
         assert!(

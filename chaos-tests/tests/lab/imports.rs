@@ -13,10 +13,14 @@ fn repeated_import_is_idempotent() -> anyhow::Result<()> {
     let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
     for name in ["kev/kev-extract.json", "misp/endor.json", "stix/poisonivy.json"] {
         let (file, before) = (extracts_dir().join(name).display().to_string(), lab.client(0).alert_count()?);
-        lab.cli(0).run(["alert", "import", &file, "--unlabelled-tlp", "green"])?.expect_code(0)?;
+        lab.cli(0)
+            .run(["alert", "import", &file, "--unlabelled-tlp", "green", "--include-unpublished"])?
+            .expect_code(0)?;
         let (alerts, digest) = (lab.client(0).alert_count()?, lab.client(0).digest()?);
         assert!(alerts > before, "{name} imported no alerts");
-        lab.cli(0).run(["alert", "import", &file, "--unlabelled-tlp", "green"])?.expect_code(0)?;
+        lab.cli(0)
+            .run(["alert", "import", &file, "--unlabelled-tlp", "green", "--include-unpublished"])?
+            .expect_code(0)?;
         assert_eq!((lab.client(0).alert_count()?, lab.client(0).digest()?), (alerts, digest), "{name}");
     }
     Ok(())

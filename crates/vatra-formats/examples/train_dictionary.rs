@@ -78,7 +78,8 @@ fn main() -> Result<()> {
 /// Imports a file and adds the encoded `Create` change of each alert to `changes`, keyed by external ID.
 fn collect_changes(bytes: &[u8], name: &str, changes: &mut BTreeMap<String, Vec<u8>>) -> Result<()> {
     let format = detect(bytes, name).with_context(|| format!("failed to detect the format of {name}"))?;
-    let defaults = ImportDefaults { unlabelled_tlp: Some(Tlp::Green), ..ImportDefaults::default() };
+    let defaults =
+        ImportDefaults { unlabelled_tlp: Some(Tlp::Green), include_unpublished: true, ..ImportDefaults::default() };
     for imported in import(bytes, format, &defaults) {
         let Ok(ImportedItem::Alert(mut draft)) = imported.result else { continue };
         // Make every third sample resemble an alert published directly, which has no external ID or explicit class.

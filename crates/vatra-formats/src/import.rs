@@ -15,6 +15,8 @@
 //! - **TLP.** An item requires an explicit audience if it is unlabelled, is labelled TLP:AMBER or stricter, is
 //!   restricted to a sharing group, or has an unrecognised marking. Such an item is rejected unless [`ImportDefaults`]
 //!   says how to handle it.
+//! - **Private data.** Data that the source would not share is not imported, such as local MISP tags and unpublished
+//!   MISP events.
 //! - **Malformed values** are dropped individually and do not invalidate the item.
 //! - **Class.** Third-party items are replicated as `bulk` regardless of severity, so that a catalogue of a thousand
 //!   entries cannot fill the lane that an urgent alert needs. [`ImportDefaults::class`] overrides this.
@@ -126,6 +128,8 @@ pub struct ImportDefaults {
     /// Audience of the alerts, in the notation of a draft. If set, TLP:AMBER, TLP:RED and unlabelled items are accepted
     /// too.
     pub audience: Option<Vec<String>>,
+    /// Whether to accept MISP events that their source has not published.
+    pub include_unpublished: bool,
 }
 
 /// The result of importing one item of a file.
@@ -209,6 +213,8 @@ pub enum ProblemCause {
     UnknownMarking,
     /// The item belongs to an exercise.
     Exercise,
+    /// The source has not published the item. This is not an error in the file, so callers should skip the item.
+    Unpublished,
     /// An earlier item in the file has the same external ID.
     Duplicate,
     /// The item is malformed, lacks a required field, or exceeds a limit.
@@ -302,7 +308,8 @@ impl Iterator for Importer<'_> {
 impl Importer<'_> {
     /// Returns the number of source objects and attributes read so far that no alert includes, by source type.
     ///
-    /// Everything that the import drops is counted either here or in the body of an alert.
+    /// Everything that the import drops is counted here or in the body of an alert. Local MISP tags are counted only
+    /// here, because even their number is private.
     #[must_use]
     pub fn skipped(&self) -> &BTreeMap<String, usize> {
         &self.skipped

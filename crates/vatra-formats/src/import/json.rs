@@ -88,7 +88,14 @@ impl<'a> Fields<'a> {
 
     /// Returns whether the value under `key` is `true`, `1` or `yes`, ignoring case.
     pub(crate) fn is_true(&self, key: &str) -> bool {
-        self.text(key).is_some_and(|text| matches!(text.to_ascii_lowercase().as_str(), "true" | "1" | "yes"))
+        self.get(key).is_some_and(is_true)
+    }
+
+    /// Returns whether any value under `key` is the boolean `expected`, so that a duplicate key cannot hide it.
+    ///
+    /// Every value that [`Fields::is_true`] does not accept counts as false. An absent key is neither true nor false.
+    pub(crate) fn any_is(&self, key: &str, expected: bool) -> bool {
+        self.all(key).any(|value| is_true(value) == expected)
     }
 
     /// Returns the timestamp under `key`, in any notation that `timestamps::parse` accepts.
@@ -141,6 +148,10 @@ pub(crate) fn scalar(value: &RawValue) -> Option<Cow<'_, str>> {
         Cow::Owned(text) => Cow::Owned(text.trim().to_owned()),
     };
     (!trimmed.is_empty()).then_some(trimmed)
+}
+
+fn is_true(value: &RawValue) -> bool {
+    scalar(value).is_some_and(|text| matches!(text.to_ascii_lowercase().as_str(), "true" | "1" | "1.0" | "yes"))
 }
 
 /// Decodes a JSON string literal. Unpaired surrogates, which some producers emit, become U+FFFD.

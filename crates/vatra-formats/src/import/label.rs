@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use vatra_model::schema::enums::{Handling, Tlp};
 
+use crate::import::json::{Fields, scalar};
 use crate::import::text::excerpt;
 use crate::import::{ImportDefaults, ImportProblem, ProblemCause};
 
@@ -42,6 +43,30 @@ pub(crate) struct Decision {
 impl Label {
     pub(crate) fn from_tlp(tlp: Option<Tlp>) -> Label {
         Label { tlp, ..Label::default() }
+    }
+
+    /// Parses the value of a field that holds a TLP label, such as `AMBER` or `tlp:amber`.
+    ///
+    /// Any other value, and `None` for an unreadable one, is an unrecognised marking, because it could mean TLP:RED.
+    pub(crate) fn from_tlp_field(value: Option<&str>) -> Label {
+        match value.and_then(|value| known_colour(strip_tlp_prefix(value).unwrap_or(value))) {
+            Some(tlp) => Label::from_tlp(Some(tlp)),
+            None => Label::from_unknown("an invalid TLP value"),
+        }
+    }
+
+    /// Returns the restrictions in the properties of `object` whose names refer to TLP, such as `x_tlp`.
+    pub(crate) fn from_tlp_properties(object: &Fields<'_>) -> Label {
+        let mut label = Label::default();
+        for (_, value) in object.iter().filter(|(name, value)| is_tlp_field(name) && value.get() != "null") {
+            label.merge(Label::from_tlp_field(scalar(value).as_deref()));
+        }
+        label
+    }
+
+    /// Creates a label with one unrecognised marking. `name` may appear in the body of a relabelled alert.
+    pub(crate) fn from_unknown(name: &str) -> Label {
+        Label { unknown: BTreeSet::from([name.to_owned()]), ..Label::default() }
     }
 
     /// Merges the restrictions of `other`; the more restrictive value wins.
@@ -149,27 +174,50 @@ impl Label {
 ///
 /// Returns `None` if `text` is not a TLP label. An unrecognised colour is treated as TLP:AMBER+STRICT.
 pub(crate) fn parse_tlp_tag(text: &str) -> Option<Tlp> {
-    let lower = text.trim().to_ascii_lowercase();
-    let rest = lower.strip_prefix("tlp")?;
-    // `tlp2:red`, `tlpv2:red` and `TLP RED` are labels; `tlpx:red` is not.
-    let rest = rest.trim_start_matches(|c: char| c == 'v' || c == '.' || c.is_ascii_digit());
-    if !rest.starts_with(|c: char| !c.is_alphanumeric()) {
-        return None;
-    }
-    let word = rest.trim_start_matches(|c: char| !c.is_alphanumeric());
-    if is_chatham_house(&lower) { None } else { Some(parse_tlp_colour(word)) }
+    strip_tlp_prefix(text).filter(|_| !is_chatham_house(text)).map(parse_tlp_colour)
 }
 
-/// Parses a bare colour such as `GREEN` or `amber+strict`. An unrecognised colour is treated as TLP:AMBER+STRICT.
-pub(crate) fn parse_tlp_colour(word: &str) -> Tlp {
-    let letters: String = word.chars().filter(char::is_ascii_alphabetic).collect::<String>().to_ascii_lowercase();
-    match letters.as_str() {
-        "clear" | "white" => Tlp::Clear,
-        "green" => Tlp::Green,
-        "amber" => Tlp::Amber,
-        "red" => Tlp::Red,
-        _ => Tlp::AmberStrict,
+/// Parses free text that consists of only a valid TLP label, such as `TLP:AMBER`.
+pub(crate) fn parse_tlp_text(text: &str) -> Option<Tlp> {
+    strip_tlp_prefix(text).and_then(known_colour)
+}
+
+/// Returns the text after a `TLP` prefix, or `None` if there is no such prefix.
+fn strip_tlp_prefix(text: &str) -> Option<&str> {
+    let (_, rest) = text.trim().split_at_checked(3).filter(|(prefix, _)| prefix.eq_ignore_ascii_case("tlp"))?;
+    // `tlp2:red`, `tlpv2:red` and `TLP RED` are labels; `tlpx:red` is not.
+    let rest = rest.trim_start_matches(|c: char| matches!(c, 'v' | 'V' | '.') || c.is_ascii_digit());
+    rest.starts_with(|c: char| !c.is_alphanumeric()).then_some(rest)
+}
+
+/// Parses a bare colour such as `GREEN` or `amber+strict`.
+///
+/// An unrecognised colour is treated as TLP:AMBER+STRICT, or as TLP:RED if it contains the word "red".
+pub(crate) fn parse_tlp_colour(text: &str) -> Tlp {
+    let has_red = || text.split(|c: char| !c.is_alphabetic()).any(|word| word.eq_ignore_ascii_case("red"));
+    known_colour(text).unwrap_or_else(|| if has_red() { Tlp::Red } else { Tlp::AmberStrict })
+}
+
+fn known_colour(text: &str) -> Option<Tlp> {
+    match lowercase_letters(text).as_str() {
+        "clear" | "white" => Some(Tlp::Clear),
+        "green" => Some(Tlp::Green),
+        "amber" => Some(Tlp::Amber),
+        "amberstrict" => Some(Tlp::AmberStrict),
+        "red" => Some(Tlp::Red),
+        _ => None,
     }
+}
+
+/// Returns whether a field with this name holds a TLP label, such as `tlp`, `extra.TLP` or `traffic-light-protocol`.
+pub(crate) fn is_tlp_field(name: &str) -> bool {
+    let contains =
+        |part: &str| name.as_bytes().windows(part.len()).any(|window| window.eq_ignore_ascii_case(part.as_bytes()));
+    contains("tlp") || (contains("traffic") && contains("light"))
+}
+
+fn lowercase_letters(text: &str) -> String {
+    text.chars().filter(|c| c.is_alphabetic()).map(|c| c.to_ascii_lowercase()).collect()
 }
 
 /// Returns whether `tag` is `tlp:ex:chr`, the Chatham House Rule in the TLP taxonomy. It restricts attribution and is
@@ -271,6 +319,7 @@ mod tests {
             ("TLP_AMBER", Some(Tlp::Amber)),
             ("TLPv2:RED", Some(Tlp::Red)),
             ("tlp:unclear", Some(Tlp::AmberStrict)),
+            ("TLP:RED (board only)", Some(Tlp::Red)),
             ("tlp:", Some(Tlp::AmberStrict)),
             ("tlp:ex:chr", None),
             ("TLP: EX : CHR", None),

@@ -9,7 +9,10 @@
 //!
 //! Deleted attributes and reports are ignored. An event distributed to one organisation or a sharing group
 //! (`distribution` 0 or 4) is treated as at least TLP:AMBER+STRICT, regardless of its tags. An attribute that is more
-//! restricted than its alert is omitted and counted.
+//! restricted than its alert is omitted and counted. An attribute that holds a TLP label, as in IntelMQ's feed, labels
+//! the object or event that contains it.
+//!
+//! Like MISP's own synchronisation, the importer does not pass on local tags or unpublished events.
 //!
 //! Attributes and objects in a search response are grouped by event. They are only a selection, so they produce an
 //! alert separate from that of the complete event.
@@ -22,17 +25,20 @@ use std::collections::BTreeMap;
 
 use vatra_model::WallMs;
 use vatra_model::schema::alert_elements::Reference;
-use vatra_model::schema::enums::{AlertKind, Severity};
+use vatra_model::schema::enums::{AlertKind, Severity, Tlp};
 
 use crate::ImportedItem;
 use crate::import::builder::DraftBuilder;
 use crate::import::json::{Fields, Items, elements, parse_object, scalar};
-use crate::import::label::Label;
+use crate::import::label::{self, Label};
 use crate::import::misp::attributes::EventTopic;
 use crate::import::misp::entries::{Entry, Event};
 use crate::import::misp::tags::Tags;
 use crate::import::text::{excerpt, push_paragraph};
 use crate::import::{FormatReader, ImportDefaults, ImportProblem, Imported, ItemLocation, ProblemCause};
+
+/// Key under which local tags are counted in [`crate::Importer::skipped`].
+const LOCAL_TAG: &str = "local tag";
 
 /// Returns a reader for a single event, an array of events, or a search response (`response`).
 pub(crate) fn read<'a>(bytes: &'a [u8], defaults: &'a ImportDefaults) -> Reader<'a> {
@@ -54,6 +60,12 @@ impl FormatReader for Reader<'_> {
     fn next_item(&mut self, skipped: &mut BTreeMap<String, usize>) -> Option<Imported> {
         let Some((location, entry)) = self.entries.next() else { return self.trailing_problem.take() };
         Some(match entry.into_event().and_then(|event| Ok((event_id(&event)?, event))) {
+            Ok((external_id, event)) if !self.defaults.include_unpublished && event.is_unpublished() => {
+                let problem = ImportProblem::new("published", "the event has not been published at its source")
+                    .caused_by(ProblemCause::Unpublished)
+                    .with_remedy("publish the event in MISP, or use --include-unpublished if its author agrees");
+                Imported::new(location, external_id, event.modified(), Err(problem))
+            }
             Ok((external_id, event)) if event.tags().vatra_value("status") == Some("cancelled") => Imported {
                 location,
                 external_id,
@@ -103,6 +115,14 @@ fn build(
     }
     let mut label = tags.label.clone();
     label.is_restricted |= has_restricted_distribution(&event.fields);
+    // These restrictions apply to the whole event, but an open label among them does not permit sharing it.
+    let mut minimum = attributes::record_label(&event.attributes);
+    minimum.merge(Label::from_tlp_properties(&event.fields));
+    minimum.merge(tags.local_label.clone());
+    let open_minimum = minimum.tlp.filter(|_| minimum.is_open());
+    if !minimum.is_open() {
+        label.merge(minimum);
+    }
     let decision = label.decide("Tag", defaults).map_err(|problem| match problem.cause {
         ProblemCause::Unlabelled if event.is_selection => {
             let detail = format!("{}; attribute search results do not include event tags", problem.detail);
@@ -112,6 +132,8 @@ fn build(
     })?;
     let severity = tags.vatra_value("severity").and_then(Severity::find).unwrap_or_else(|| severity(event));
     let mut builder = DraftBuilder::new(external_id, tags.kind.unwrap_or(AlertKind::Threat), severity, decision.tlp);
+    builder.raise_tlp(open_minimum.unwrap_or(decision.tlp));
+    count(skipped, LOCAL_TAG, Tags::parse(&event.fields).local.len());
     let uuid = event.fields.text("uuid").unwrap_or_default().to_ascii_lowercase();
     builder
         .set_title(&event.fields.text("info").map_or_else(|| format!("MISP event {uuid}"), |info| info.into_owned()));
@@ -127,8 +149,8 @@ fn build(
     }
     builder.effective = event.fields.time("publish_timestamp").or_else(|| event.fields.time("timestamp"));
     builder.onset = event.fields.time("date");
-    add_reports(&mut builder, event, defaults);
-    add_analyst_notes(&mut builder, event, defaults);
+    add_reports(&mut builder, event, defaults, skipped);
+    add_analyst_notes(&mut builder, event, defaults, skipped);
     let contents = attributes::read(&mut builder, event, defaults, skipped);
     if tags.kind.is_none() && contents == EventTopic::Vulnerabilities {
         builder.kind = AlertKind::Vulnerability;
@@ -146,7 +168,12 @@ fn severity(event: &Event<'_>) -> Severity {
     }
 }
 
-fn add_reports(builder: &mut DraftBuilder, event: &Event<'_>, defaults: &ImportDefaults) {
+fn add_reports(
+    builder: &mut DraftBuilder,
+    event: &Event<'_>,
+    defaults: &ImportDefaults,
+    skipped: &mut BTreeMap<String, usize>,
+) {
     let (mut restricted, mut unreadable) = (0, 0);
     for report in elements(event.fields.get("EventReport")).0 {
         let Some(report) = parse_object(report) else {
@@ -156,8 +183,7 @@ fn add_reports(builder: &mut DraftBuilder, event: &Event<'_>, defaults: &ImportD
         if report.is_true("deleted") {
             continue;
         }
-        let label = part_label(&report);
-        if !label.allows_inclusion(defaults) && !label.is_covered_by(builder.tlp()) {
+        if !admit(builder, &part_label(&report, skipped), defaults) {
             restricted += 1;
             continue;
         }
@@ -173,7 +199,12 @@ fn add_reports(builder: &mut DraftBuilder, event: &Event<'_>, defaults: &ImportD
 }
 
 /// Adds the analysts' notes and opinions on the event to the timeline.
-fn add_analyst_notes(builder: &mut DraftBuilder, event: &Event<'_>, defaults: &ImportDefaults) {
+fn add_analyst_notes(
+    builder: &mut DraftBuilder,
+    event: &Event<'_>,
+    defaults: &ImportDefaults,
+    skipped: &mut BTreeMap<String, usize>,
+) {
     let notes = event.fields.objects("Note").into_iter().map(|note| (note.text("note").unwrap_or_default(), note));
     let opinions = event.fields.objects("Opinion").into_iter().map(|opinion| {
         let (value, comment) = (opinion.text("opinion"), opinion.text("comment"));
@@ -183,7 +214,7 @@ fn add_analyst_notes(builder: &mut DraftBuilder, event: &Event<'_>, defaults: &I
     let mut omitted = 0;
     for (text, remark) in notes.chain(opinions) {
         match remark.time("created").or_else(|| remark.time("modified")) {
-            Some(at) if part_label(&remark).allows_inclusion(defaults) => {
+            Some(at) if admit(builder, &part_label(&remark, skipped), defaults) => {
                 builder.add_timeline_entry(at, remark.text("authors").as_deref(), &text);
             }
             _ => omitted += 1,
@@ -213,11 +244,33 @@ fn earlier(a: Option<WallMs>, b: Option<WallMs>) -> Option<WallMs> {
     a.into_iter().chain(b).min()
 }
 
-/// Returns the restrictions of a part of an event, derived from the part's tags and distribution.
-fn part_label(part: &Fields<'_>) -> Label {
-    let mut label = Tags::parse(part).label;
+/// Adds `number` to the count of skipped objects of type `kind`.
+fn count(skipped: &mut BTreeMap<String, usize>, kind: &str, number: usize) {
+    if number > 0 {
+        *skipped.entry(kind.to_owned()).or_default() += number;
+    }
+}
+
+/// Returns the restrictions of a part of an event, derived from its tags, distribution and comment. Counts the part's
+/// local tags in `skipped`.
+fn part_label(part: &Fields<'_>, skipped: &mut BTreeMap<String, usize>) -> Label {
+    let Tags { mut label, local_label, local, .. } = Tags::parse(part);
+    count(skipped, LOCAL_TAG, local.len());
+    label.merge(local_label);
+    label.merge(Label::from_tlp_properties(part));
+    label.merge(Label::from_tlp(part.text("comment").and_then(|comment| label::parse_tlp_text(&comment))));
     label.is_restricted |= has_restricted_distribution(part);
     label
+}
+
+/// Returns whether the draft may include a part with this label. If so, raises a TLP:CLEAR draft to the label of a
+/// TLP:GREEN part.
+fn admit(builder: &mut DraftBuilder, label: &Label, defaults: &ImportDefaults) -> bool {
+    let is_admitted = label.allows_inclusion(defaults) || label.is_covered_by(builder.tlp());
+    if is_admitted && label.tlp == Some(Tlp::Green) {
+        builder.raise_tlp(Tlp::Green);
+    }
+    is_admitted
 }
 
 /// Returns whether an event or part is restricted to its own organisation (distribution 0) or a sharing group (4). An

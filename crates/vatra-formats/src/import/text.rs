@@ -21,7 +21,7 @@ pub(crate) fn single_line(text: &str, chars_max: usize) -> Line {
         }
         chars += gap;
         for c in word.chars() {
-            if chars == chars_max {
+            if chars >= chars_max {
                 return Line { text: with_ellipsis(&out, chars_max), is_complete: false };
             }
             out.push(c);
@@ -95,6 +95,8 @@ mod tests {
         assert_eq!(single_line("абвгд", 5), Line { text: "абвгд".into(), is_complete: true });
         assert_eq!(single_line("абвгде", 5), Line { text: "абвг…".into(), is_complete: false });
         assert_eq!(single_line("ab cd", 3), Line { text: "ab…".into(), is_complete: false });
+        assert_eq!(single_line("abc de fg", 3), Line { text: "ab…".into(), is_complete: false });
+        assert_eq!(single_line("abc ", 3), Line { text: "abc".into(), is_complete: true });
         assert_eq!(single_line("\n", 5), Line { text: String::new(), is_complete: true });
     }
 

@@ -5,6 +5,7 @@ mod csaf;
 mod hostile;
 mod kev;
 mod misp;
+mod misp_sharing;
 mod ndjson;
 mod stix;
 
@@ -31,8 +32,9 @@ const EXTRACTS: [(&[u8], Format); 7] = [
     (C2, Format::Stix),
 ];
 
+/// Returns the options that the extracts need. Most of ESET's events are unlabelled and unpublished.
 fn unlabelled_is_clear() -> ImportDefaults {
-    ImportDefaults { unlabelled_tlp: Some(Tlp::Clear), ..ImportDefaults::default() }
+    ImportDefaults { unlabelled_tlp: Some(Tlp::Clear), include_unpublished: true, ..ImportDefaults::default() }
 }
 
 fn all(bytes: &[u8], format: Format, defaults: &ImportDefaults) -> Vec<Imported> {

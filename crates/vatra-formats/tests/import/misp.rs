@@ -15,7 +15,7 @@ fn tags(names: &[&str]) -> Value {
 }
 
 /// Returns a TLP:CLEAR event with the given fields replaced.
-fn event(changes: Value) -> Value {
+pub(crate) fn event(changes: Value) -> Value {
     let mut event = json!({
         "uuid": UUID, "info": "Test", "date": "2026-11-20", "threat_level_id": "1", "timestamp": "1763600000",
         "Tag": tags(&["tlp:clear"]),
@@ -27,12 +27,12 @@ fn event(changes: Value) -> Value {
     event
 }
 
-fn draft(event: &Value, defaults: &ImportDefaults) -> AlertDraft {
+pub(crate) fn draft(event: &Value, defaults: &ImportDefaults) -> AlertDraft {
     let file = json!({"Event": event}).to_string();
     drafts(file.as_bytes(), Format::Misp, defaults).remove(0)
 }
 
-fn problem(event: &Value, defaults: &ImportDefaults) -> String {
+pub(crate) fn problem(event: &Value, defaults: &ImportDefaults) -> String {
     let file = json!({"Event": event}).to_string();
     problems(file.as_bytes(), Format::Misp, defaults).remove(0).1
 }
@@ -62,7 +62,7 @@ fn real_event_becomes_alert() {
 #[test]
 fn unlabelled_event_requires_default_tlp() {
     for bytes in [ALDERAAN, CRUTCH] {
-        let reported = problems(bytes, Format::Misp, &ImportDefaults::default());
+        let reported = problems(bytes, Format::Misp, &ImportDefaults { unlabelled_tlp: None, ..unlabelled_is_clear() });
         assert!(reported[0].1.starts_with("Tag: the item has no TLP label"), "{}", reported[0].1);
         let draft = drafts(bytes, Format::Misp, &unlabelled_is_clear()).remove(0);
         assert!(draft.body.is_some_and(|body| body.contains("its importer chose TLP:CLEAR")));

@@ -9,10 +9,10 @@ use vatra_model::schema::alert_elements::{Indicator, Reference};
 
 use crate::import::ImportDefaults;
 use crate::import::builder::DraftBuilder;
-use crate::import::json::{Fields, elements, parse_object};
-use crate::import::label::Label;
+use crate::import::json::{Fields, elements, parse_object, scalar};
+use crate::import::label::{self, Label};
 use crate::import::misp::entries::Event;
-use crate::import::misp::{earlier, part_label};
+use crate::import::misp::{admit, count, earlier, part_label};
 use crate::import::patterns;
 use crate::import::text::{push_paragraph, single_line};
 
@@ -69,6 +69,29 @@ pub(super) fn read(
     mapper.finish()
 }
 
+/// Returns the strictest of the TLP labels that `attributes` hold as values.
+///
+/// IntelMQ labels each record with the attribute `tlp` of its object, and not with a tag.
+pub(super) fn record_label(attributes: &[&RawValue]) -> Label {
+    let mut label = Label::default();
+    for attribute in attributes.iter().filter_map(|attribute| parse_object(attribute)) {
+        if attribute.is_true("deleted") {
+            continue;
+        }
+        let is_text = attribute.text("type").is_some_and(|kind| matches!(&*kind, "text" | "comment" | "other"));
+        let is_label = attribute.all("object_relation").filter_map(scalar).any(|name| label::is_tlp_field(&name))
+            || attribute.text("type").is_some_and(|kind| label::is_tlp_field(&kind))
+            || (is_text && attribute.text("comment").is_some_and(|comment| comment.eq_ignore_ascii_case("tlp")));
+        for value in attribute.all("value").filter(|_| is_label || is_text).map(scalar) {
+            label.merge(match is_label {
+                true => Label::from_tlp_field(value.as_deref()),
+                false => Label::from_tlp(value.and_then(|text| label::parse_tlp_text(&text))),
+            });
+        }
+    }
+    label
+}
+
 struct AttributeMapper<'f> {
     builder: &'f mut DraftBuilder,
     defaults: &'f ImportDefaults,
@@ -104,14 +127,22 @@ impl AttributeMapper<'_> {
             return;
         }
         let name = single_line(&fields.text("name").unwrap_or_default(), 40).text;
-        let object = Object { name, label: part_label(&fields), fields };
+        let (attributes, more) = elements(fields.get("Attribute"));
+        if more > 0 {
+            // The object's label could be among the attributes that were not read.
+            self.excess += attributes.len() + more;
+            return;
+        }
+        let mut label = part_label(&fields, self.skipped);
+        label.merge(record_label(&attributes));
+        let object = Object { name, label, fields };
         self.count_skipped_children(&object.fields);
-        let (attributes, more) = elements(object.fields.get("Attribute"));
-        self.excess += more;
         for attribute in attributes {
             self.add_attribute(attribute, Some(&object));
         }
-        if let (Some(comment), true) = (object.fields.text("comment"), object.label.allows_inclusion(self.defaults)) {
+        if let Some(comment) = object.fields.text("comment")
+            && admit(self.builder, &object.label, self.defaults)
+        {
             self.texts.push(format!("{}: {comment}", object.name));
         }
     }
@@ -133,19 +164,18 @@ impl AttributeMapper<'_> {
             self.unreadable += 1;
             return;
         };
-        let mut label = part_label(&attribute);
-        if let Some(object) = object {
-            label.merge(object.label.clone());
-        }
-        let is_covered = label.is_covered_by(self.builder.tlp());
-        if !label.allows_inclusion(self.defaults) && !is_covered {
+        let mut label = part_label(&attribute, self.skipped);
+        label.merge(match object {
+            Some(object) => object.label.clone(),
+            // An attribute in a search result embeds a summary of its object.
+            None => part_label(&attribute.object("Object"), self.skipped),
+        });
+        if !admit(self.builder, &label, self.defaults) {
             self.restricted += 1;
             return;
         }
-        match label.tlp {
-            Some(tlp) if label.is_open() => self.builder.raise_tlp(tlp),
-            _ if !label.is_open() && !is_covered => self.relabelled += 1,
-            _ => {}
+        if !label.is_open() && !label.is_covered_by(self.builder.tlp()) {
+            self.relabelled += 1;
         }
         self.onset = earlier(self.onset, attribute.time("first_seen"));
         self.only_vulnerabilities &= VULNERABILITY_TYPES.contains(&&*kind)
@@ -205,9 +235,7 @@ impl AttributeMapper<'_> {
 
     fn count_skipped(&mut self, part: &Fields<'_>, kind: &str) {
         let (parts, more) = elements(part.get(kind));
-        if parts.len() + more > 0 {
-            *self.skipped.entry(kind.to_owned()).or_default() += parts.len() + more;
-        }
+        count(self.skipped, kind, parts.len() + more);
     }
 
     fn finish(self) -> EventTopic {
@@ -217,6 +245,7 @@ impl AttributeMapper<'_> {
         for text in self.texts.iter().filter(|text| seen.insert(*text)) {
             push_paragraph(&mut builder.body, text);
         }
+        count(self.skipped, "restricted attribute", self.restricted);
         builder.add_count_note(self.restricted, "attributes with a stricter label or distribution were left out.");
         builder.add_count_note(self.relabelled, "attributes had a stricter label or distribution at the source.");
         builder.add_count_note(self.unreadable, "attributes or objects could not be read.");

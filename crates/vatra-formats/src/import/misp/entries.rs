@@ -146,6 +146,14 @@ impl Event<'_> {
         tags
     }
 
+    /// Returns whether the export says that the event is not published. Feeds and search results often do not say.
+    pub(super) fn is_unpublished(&self) -> bool {
+        match self.fields.get("published") {
+            Some(_) => self.fields.any_is("published", false),
+            None => self.fields.number("publish_timestamp") == Some(0),
+        }
+    }
+
     /// Returns the event's modification time. For search results, falls back to the latest timestamp of an attribute or
     /// object.
     pub(super) fn modified(&self) -> Option<WallMs> {

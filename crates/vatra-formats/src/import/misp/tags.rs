@@ -7,6 +7,7 @@ use vatra_model::schema::enums::{AlertKind, Handling, Sector, Tlp};
 
 use crate::import::json::{Fields, elements, parse_object, scalar};
 use crate::import::label::{self, Label};
+use crate::import::misp::has_restricted_distribution;
 use crate::import::sectors;
 
 /// Taxonomies for classified or otherwise restricted information. Their values are treated as unrecognised markings.
@@ -25,14 +26,19 @@ const RESTRICTIVE_TAXONOMIES: &[&str] = &[
 /// The information extracted from a set of tags.
 #[derive(Debug, Default)]
 pub(super) struct Tags {
+    /// The restrictions in the shared tags.
     pub(super) label: Label,
+    /// The restrictions in the local tags. They can make an item more restricted, but never permit sharing it.
+    pub(super) local_label: Label,
+    /// The names of the local tags, which MISP does not synchronise to other servers. They must not be published.
+    pub(super) local: BTreeSet<String>,
     pub(super) kind: Option<AlertKind>,
     pub(super) confidence: Option<i64>,
     pub(super) sectors: BTreeSet<Sector>,
     pub(super) handling: BTreeSet<Handling>,
     /// The first tag that marks an exercise.
     pub(super) exercise: Option<String>,
-    /// All tags except TLP labels and handling restrictions, in order.
+    /// All shared tags except TLP labels and handling restrictions, in order.
     pub(super) classification: Vec<String>,
 }
 
@@ -48,22 +54,45 @@ impl Tags {
     /// tags.
     pub(super) fn parse(part: &Fields<'_>) -> Tags {
         let mut tags = Tags::default();
-        for (name, _) in names(part) {
-            tags.add(&name);
-        }
-        for cluster in part.objects("Galaxy").iter().flat_map(|galaxy| galaxy.objects("GalaxyCluster")) {
-            if let Some(name) = cluster.text("tag_name") {
-                tags.add(&name);
+        let mut all = read_tags(part);
+        for galaxy in part.objects("Galaxy") {
+            for cluster in galaxy.objects("GalaxyCluster") {
+                // Clusters that ship with MISP are public, whatever distribution an export gives them.
+                let is_private = !cluster.is_true("default") && has_restricted_distribution(&cluster);
+                let is_local = is_private || is_local(&galaxy) || is_local(&cluster);
+                all.extend(cluster.text("tag_name").map(|name| Tag { name, is_local, is_inherited: false }));
             }
         }
+        tags.add_all(all);
         tags
     }
 
     /// Adds the tags that an attribute inherits from its event.
     pub(super) fn add_inherited(&mut self, attribute: &Fields<'_>) {
-        for (name, _) in names(attribute).into_iter().filter(|(_, inherited)| *inherited) {
-            self.add(&name);
+        self.add_all(read_tags(attribute).into_iter().filter(|tag| tag.is_inherited).collect());
+    }
+
+    fn add_all(&mut self, tags: Vec<Tag<'_>>) {
+        // A cluster and its tag have the same name, but only one of them may be marked as local.
+        self.local.extend(tags.iter().filter(|tag| tag.is_local).map(|tag| tag.name.to_string()));
+        for Tag { name, is_local, .. } in tags {
+            if is_local {
+                self.add_local(&name);
+            } else if !self.local.contains(&*name) || tlp(&name).is_some() {
+                self.add(&name);
+            }
         }
+    }
+
+    /// Applies the restrictions of a local tag, without keeping its text in anything that is published.
+    fn add_local(&mut self, tag: &str) {
+        let mut parsed = Tags::default();
+        parsed.add(tag);
+        self.local_label.merge(match parsed.label.unknown.is_empty() {
+            true => parsed.label,
+            false => Label::from_unknown("a local tag"),
+        });
+        self.exercise = self.exercise.take().or(parsed.exercise);
     }
 
     fn add(&mut self, tag: &str) {
@@ -94,20 +123,35 @@ impl Tags {
     }
 }
 
-/// Returns the name of each tag of an event or part, and whether the tag is inherited from the event.
+/// A tag as it is attached to an event or part.
+struct Tag<'a> {
+    name: Cow<'a, str>,
+    is_local: bool,
+    /// Whether a search result inherits the tag from its event.
+    is_inherited: bool,
+}
+
+/// Returns whether MISP would keep a tag, galaxy or cluster on its own server.
+fn is_local(fields: &Fields<'_>) -> bool {
+    fields.any_is("local", true) || fields.any_is("local_only", true) || fields.any_is("exportable", false)
+}
+
+/// Returns the tags of an event or part.
 ///
 /// Old exports wrap tags in `EventTag` or `AttributeTag`, and some producers write bare names.
-fn names<'a>(part: &Fields<'a>) -> Vec<(Cow<'a, str>, bool)> {
-    let mut names = Vec::new();
+fn read_tags<'a>(part: &Fields<'a>) -> Vec<Tag<'a>> {
+    let mut tags = Vec::new();
     for tag in ["Tag", "EventTag", "AttributeTag"].iter().flat_map(|key| part.all(key)) {
         let list = if tag.get().starts_with('"') { vec![tag] } else { elements(Some(tag)).0 };
         for tag in list {
             let fields = parse_object(tag).unwrap_or_default();
-            let name = fields.text("name").or_else(|| fields.object("Tag").text("name")).or_else(|| scalar(tag));
-            names.extend(name.map(|name| (name, fields.is_true("inherited"))));
+            let wrapped = fields.object("Tag");
+            let name = fields.text("name").or_else(|| wrapped.text("name")).or_else(|| scalar(tag));
+            let is_local = is_local(&fields) || is_local(&wrapped);
+            tags.extend(name.map(|name| Tag { name, is_local, is_inherited: fields.is_true("inherited") }));
         }
     }
-    names
+    tags
 }
 
 /// Parses a TLP tag such as `tlp:red`, or its equivalent in another taxonomy, such as `iep2-policy:tlp="red"`.

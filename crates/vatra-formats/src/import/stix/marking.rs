@@ -103,14 +103,16 @@ pub(super) fn ids(object: &Fields<'_>) -> Vec<String> {
     ids
 }
 
-/// Returns the restrictions that an object expresses without markings: labels such as `tlp:amber`, and OpenCTI's
-/// `granted_refs`.
+/// Returns the restrictions that an object expresses without markings: labels such as `tlp:amber`, custom properties
+/// such as `x_tlp`, and OpenCTI's `granted_refs`.
 pub(super) fn inline_label(object: &Fields<'_>) -> Label {
     let tlp = object.texts("labels").iter().filter_map(|text| label::parse_tlp_tag(text)).max();
     let is_granted = |fields: &Fields<'_>| fields.get("granted_refs").is_some_and(|refs| refs.get() != "[]");
     let is_restricted =
         object.object("extensions").iter().filter_map(|(_, value)| parse_object(value)).any(|ext| is_granted(&ext));
-    Label { tlp, is_restricted, ..Label::default() }
+    let mut label = Label { tlp, is_restricted, ..Label::default() };
+    label.merge(Label::from_tlp_properties(object));
+    label
 }
 
 /// Parses a TLP label with or without its prefix, such as `GREEN` or `TLP:GREEN`.

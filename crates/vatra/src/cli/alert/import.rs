@@ -50,6 +50,9 @@ pub(crate) struct ImportArgs {
     /// TLP label to use instead of a stricter one. This widens disclosure, so get the source's consent first.
     #[arg(long, value_parser = enum_parser(Tlp::ALL, Tlp::as_str))]
     relabel_tlp: Option<Tlp>,
+    /// Also import MISP events that their source has not published. Without this option, they are skipped.
+    #[arg(long)]
+    include_unpublished: bool,
     /// Sectors for items that specify none (comma-separated).
     #[arg(long = "sector", value_name = "SECTOR", value_delimiter = ',',
           value_parser = enum_parser(Sector::ALL, Sector::as_str))]
@@ -105,6 +108,7 @@ fn import_file(args: &ImportArgs, file: &Path, api: Option<&Api>) -> anyhow::Res
         class: args.class,
         writers: args.writers.clone(),
         audience: args.to.audience.clone(),
+        include_unpublished: args.include_unpublished,
     };
     let bar = progress_bar(|| import(&bytes, format, &defaults).count());
     let mut tally = Tally::new(bar.clone());
@@ -136,6 +140,7 @@ fn send_all(importer: &mut Importer<'_>, api: Option<&Api>, tally: &mut Tally) -
                 batch.push(item_ref, &line);
             }
             Ok(ImportedItem::Withdrawn { reason }) => withdrawn.push((item_ref, item.source_modified, reason)),
+            Err(problem) if problem.cause == ProblemCause::Unpublished => tally.skip_unpublished(problem.remedy),
             Err(problem) => {
                 tally.reject(&item_ref, &problem.to_string(), problem.remedy);
                 let is_restricted = matches!(problem.cause, ProblemCause::TooStrict | ProblemCause::UnknownMarking);

@@ -23,6 +23,8 @@ pub(super) struct Tally {
     pub(super) withdrawn: usize,
     pub(super) unchanged: usize,
     rejected: usize,
+    /// Number of items that were skipped because their source has not published them.
+    unpublished: usize,
     /// Number of items whose local edits took precedence over the source, including items rejected with a conflict.
     kept: usize,
     /// Distinct hints for the reported problems.
@@ -43,6 +45,7 @@ impl Tally {
             withdrawn: 0,
             unchanged: 0,
             rejected: 0,
+            unpublished: 0,
             kept: 0,
             remedies: BTreeSet::new(),
             problems: Vec::new(),
@@ -78,6 +81,12 @@ impl Tally {
         self.report(item, problem);
     }
 
+    /// Counts an item that its source has not published. This does not affect the exit code.
+    pub(super) fn skip_unpublished(&mut self, remedy: Option<String>) {
+        self.unpublished += 1;
+        self.remedies.extend(remedy);
+    }
+
     /// Reports a problem with an item without changing any count.
     pub(super) fn warn(&mut self, item: &ItemRef, problem: &str, remedy: &str) {
         self.remedies.insert(remedy.to_owned());
@@ -103,7 +112,7 @@ impl Tally {
         json!({
             "new": self.new, "updated": self.updated, "withdrawn": self.withdrawn, "unchanged": self.unchanged,
             "refused": self.rejected, "kept": self.kept, "left": self.delisted.iter().take(LISTED_MAX).collect::<Vec<_>>(),
-            "left_out": self.unmapped, "problems": self.problems, "dry_run": dry_run,
+            "unpublished": self.unpublished, "left_out": self.unmapped, "problems": self.problems, "dry_run": dry_run,
         })
     }
 
@@ -113,6 +122,12 @@ impl Tally {
         } else {
             out.line(&self.summary(dry_run))?;
         }
+        self.print_notes();
+        Ok(())
+    }
+
+    /// Prints what was not imported, and the suggested next steps, to standard error.
+    pub(super) fn print_notes(&self) {
         if !self.unmapped.is_empty() {
             let types: Vec<String> = self.unmapped.iter().map(|(kind, count)| format!("{count} {kind}")).collect();
             print::note(&format!("not mapped to any alert: {}", types.join(", ")));
@@ -127,16 +142,17 @@ impl Tally {
         for remedy in &self.remedies {
             print::hint(remedy);
         }
-        Ok(())
     }
 
     pub(super) fn summary(&self, dry_run: bool) -> String {
-        let rejected = if self.rejected > 0 { format!(", {} rejected", self.rejected) } else { String::new() };
+        let optional =
+            |count: usize, outcome: &str| if count > 0 { format!(", {count} {outcome}") } else { String::new() };
+        let omitted = optional(self.unpublished, "skipped as unpublished") + &optional(self.rejected, "rejected");
         if dry_run {
-            return format!("{} valid{rejected}; dry run, nothing was sent", self.new);
+            return format!("{} valid{omitted}; dry run, nothing was sent", self.new);
         }
-        let withdrawn = if self.withdrawn > 0 { format!(", {} withdrawn", self.withdrawn) } else { String::new() };
-        format!("{} new, {} updated{withdrawn}, {} unchanged{rejected}", self.new, self.updated, self.unchanged)
+        let withdrawn = optional(self.withdrawn, "withdrawn");
+        format!("{} new, {} updated{withdrawn}, {} unchanged{omitted}", self.new, self.updated, self.unchanged)
     }
 
     pub(super) fn exit(&self) -> Exit {

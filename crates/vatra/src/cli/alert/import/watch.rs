@@ -36,7 +36,7 @@ enum FileState {
     Imported(FileVersion),
 }
 
-/// Polls and imports until the process is terminated.
+/// Polls and imports until the process is terminated or the node rejects the token.
 pub(super) fn run(args: &ImportArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     if args.file == Path::new("-") {
         return Err(usage("--watch requires a file or a directory, not standard input"));
@@ -112,29 +112,42 @@ fn scan(path: &Path) -> anyhow::Result<BTreeMap<PathBuf, FileVersion>> {
     Ok(found.into_iter().collect())
 }
 
-/// Imports one file. Returns `false` if an API request failed and the import should be retried.
+/// Imports one file. Returns `false` if the import failed for a temporary reason and should be retried.
+///
+/// # Errors
+/// Fails if the node rejects the token, because no other file could be imported either.
 fn import_one(args: &ImportArgs, target: &Target, file: &Path, out: &mut Printer) -> anyhow::Result<bool> {
     let outcome = target.connect().and_then(|api| {
         let (tally, sent) = import_file(args, file, Some(&api))?;
         sent.map(|()| tally)
     });
-    match outcome {
-        Ok(tally) if out.is_json() => {
-            let mut summary = tally.as_json(false);
-            summary["file"] = Value::from(file.to_string_lossy());
-            out.json(&summary)?;
-            Ok(true)
-        }
-        Ok(tally) => {
-            out.line(&format!("{}: {}", file.display(), tally.summary(false)))?;
-            Ok(true)
-        }
+    let tally = match outcome.with_context(|| file.display().to_string()) {
+        Ok(tally) => tally,
         Err(error) => {
-            print::error(&format!("{}: {error:#}", file.display()));
-            // An error in the file itself would recur, so wait until the file changes.
-            Ok(error.downcast_ref::<ApiError>().is_none())
+            let is_retried = match error.downcast_ref::<ApiError>() {
+                Some(ApiError::Problem(problem)) => match problem.status {
+                    401 | 403 => return Err(error),
+                    408 | 429 => true,
+                    status => !(400..500).contains(&status),
+                },
+                Some(_) => true,
+                None => false,
+            };
+            // An error that the file itself causes would recur, so wait until the file changes.
+            let next = if is_retried { "retrying" } else { "skipping the file until it changes" };
+            print::error(&format!("{error:#}; {next}"));
+            return Ok(!is_retried);
         }
+    };
+    if out.is_json() {
+        let mut summary = tally.as_json(false);
+        summary["file"] = Value::from(file.to_string_lossy());
+        out.json(&summary)?;
+    } else {
+        out.line(&format!("{}: {}", file.display(), tally.summary(false)))?;
     }
+    tally.print_notes();
+    Ok(true)
 }
 
 #[cfg(test)]
