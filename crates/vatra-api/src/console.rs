@@ -49,6 +49,7 @@ const FILES: &[(&str, &[u8])] = files![
     "js/icons.js",
     "js/language.js",
     "js/live-updates.js",
+    "js/marking.js",
     "js/mesh.js",
     "js/messages.js",
     "js/peers.js",

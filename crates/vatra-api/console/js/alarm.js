@@ -4,7 +4,8 @@ import state, { ESCALATION_MS, nameOf, overdueAlerts } from './state.js';
 import { h, setChildren } from './dom.js';
 import { errorLine, openDialog } from './dialog.js';
 import { label, rich, t } from './i18n.js';
-import { textOf } from './language.js';
+import { tlpText } from './icons.js';
+import { externalTitle } from './marking.js';
 import { getPreference, setPreference } from './preferences.js';
 import { pad } from './time.js';
 
@@ -47,8 +48,8 @@ function notify(alert, isReminder) {
   if (!isOn('notify') || !canNotify()) return;
   const title = t('notification.alert', { member: nameOf(alert.owner), severity: label('severity', alert.severity) });
   // The tag deduplicates notifications across tabs.
-  const notification = new Notification(title,
-    { body: textOf(alert).title, tag: alert.id, renotify: isReminder, requireInteraction: alert.class === 'flash' });
+  const notification = new Notification(`${tlpText(alert.tlp)} ${title}`,
+    { body: externalTitle(alert), tag: alert.id, renotify: isReminder, requireInteraction: alert.class === 'flash' });
   notification.onclick = () => { window.focus(); location.hash = `#/alert/${alert.id}`; notification.close(); };
 }
 

@@ -22,9 +22,9 @@ export function deliverySection(alert, reach) {
   const pending = undelivered.filter(member => !isUnreachable(member));
   const delivered = recipients.length - undelivered.length;
   const callout = code => {
-    const { people, number } = onDuty(code);
+    const { people, number, tlp } = onDuty(code);
     const member = nameOf(code);
-    return h('p', { class: 'call hatch-edge' },
+    return h('p', { class: 'call hatch-edge', 'data-label': tlp },
       h('b', number ? t('delivery.call', { member }) : t('delivery.noPhone', { member })),
       number && h('a', { class: 'number', href: '#/roster' }, number),
       h('small', separated(' · ', people[0]?.name ?? t('delivery.dutyDesk'), unreachableLabel(code),

@@ -9,9 +9,10 @@ import { deliverySection, detailsSection, historySection } from './alert-sidebar
 import { ApiError, NetworkError, fetchAll, request } from './api.js';
 import { conflictsSection } from './conflicts.js';
 import { formatList, label, rich, t } from './i18n.js';
-import { displayStatus, statusBadge, tlpBadge } from './icons.js';
+import { displayStatus, statusBadge, tlpText } from './icons.js';
 import { textOf } from './language.js';
 import { loadClaims } from './live-updates.js';
+import { externalTitle } from './marking.js';
 import { openReaddressDialog, removedRecipients } from './recipients.js';
 import { responseForm } from './response-form.js';
 import { membersByImpact, responseTable } from './response-table.js';
@@ -89,8 +90,8 @@ export function openAlert(main, id) {
     memberOrder ??= membersByImpact(alert);
     const text = textOf(showsOriginal ? { ...alert, translations: {} } : alert);
     article.className = `alert ${alert.exercise ? 'exercise' : alert.severity}`;
-    patch(top, h('p', { class: 'marking', 'aria-hidden': 'true' }, tlpBadge(alert.tlp)),
-      alertHeader(alert, { text, showsOriginal, canWrite: canWrite(), actions, formerRecipients }),
+    article.dataset.label = alert.tlp;
+    patch(top, alertHeader(alert, { text, showsOriginal, canWrite: canWrite(), actions, formerRecipients }),
       etag && conflictsSection(alert, canWrite() && resolveConflict));
     patch(content,
       alert.instruction && h('section', { class: 'todo' }, h('h2', t('field.instruction')),
@@ -165,7 +166,11 @@ export function openAlert(main, id) {
   render();
   load();
   return {
-    get title() { return alert ? textOf(alert).title : t('alert.title'); },
+    get title() {
+      // The board's copy shows a raised label before the page has reloaded the alert.
+      const latest = state.alerts.get(id) ?? alert;
+      return latest ? `${tlpText(latest.tlp)} ${externalTitle(latest)}` : t('alert.title');
+    },
     tab: '#/board',
     keys: {
       a: () => { if (alert) actions.respond(); },

@@ -10,6 +10,7 @@ import { openForm } from './form.js';
 import { openHelp } from './help.js';
 import { label, rich, t } from './i18n.js';
 import { tlpText } from './icons.js';
+import { markPrintedPages } from './marking.js';
 import { openMesh } from './mesh.js';
 import { LOCALE } from './messages.js';
 import { getPreference, setPreference } from './preferences.js';
@@ -194,6 +195,7 @@ subscribe(changes => {
   if (view) updateTitle();
 });
 resumeAudioOnInput(renderAlarmButton);
+markPrintedPages(main);
 window.addEventListener('hashchange', () => {
   const code = takeLoginCode();
   if (code) open(signInWithCode(code, onExpired)); else route();

@@ -71,7 +71,7 @@ export function alertRow(id, columns, isWide, isNew) {
     h('td', { class: 'age' },
       h('b', { 'data-badge': isNew && t('board.newBadge') }, formatDuration(now() - Date.parse(alert.issued_at))),
       h('small', formatTime(alert.issued_at))),
-    h('th', { scope: 'row' },
+    h('th', { scope: 'row', 'data-label': alert.tlp },
       h('a', { href: `#/alert/${id}`, title: text.title }, srOnly(`${prefix} `),
         h('span', { class: 'owner', 'aria-hidden': 'true' }, alert.owner), h('bdi', { lang: text.lang }, text.title)),
       h('small', categories.join(' · '), tags(alert, text.isForeign), h('span', { class: 'code' }, alert.code))),

@@ -51,7 +51,7 @@ export function openBoard(main, _, search) {
   const widths = h('colgroup');
   const list = virtualTable(scroll, widths, head);
   const tools = toolbar(arrivals, render);
-  const board = h('section', { class: 'board' }, h('h1', { class: 'sr' }, t('board.title')),
+  const board = h('section', { class: 'board', 'data-label': 'green' }, h('h1', { class: 'sr' }, t('board.title')),
     tools.element, scroll, readout);
   // Reserve space for the title. With many members, the table scrolls horizontally.
   list.table.style.minWidth = `${40 + columns.length * 2.65}rem`;

@@ -2,6 +2,8 @@
 
 export const SEVERITIES = ['extreme', 'severe', 'moderate', 'minor', 'unknown'];
 export const TLP_LEVELS = ['clear', 'green', 'amber', 'amber+strict', 'red'];
+/** Returns the strictest of the given TLP labels, or undefined if there is none. */
+export const strictestTlp = labels => TLP_LEVELS.findLast(level => labels.includes(level));
 export const KINDS = ['incident', 'outage', 'threat', 'vulnerability', 'campaign', 'advisory', 'request'];
 export const SECTORS = ['energy', 'transport', 'communications', 'digital-infrastructure', 'ict-services', 'health',
   'banking', 'financial-markets', 'water', 'government', 'state-registries', 'elections', 'civil-defence',

@@ -5,7 +5,7 @@ import { h, kbd, patch, setChildren } from './dom.js';
 import { ApiError, NetworkError, request } from './api.js';
 import { errorLine } from './dialog.js';
 import { changesOf, discardDraft, hasDraft, openDraft, publishRequest, rebase, saveDraft } from './draft.js';
-import { ACTIONS, CERTAINTIES, KINDS, SECTORS, SEVERITIES, URGENCIES } from './enums.js';
+import { ACTIONS, CERTAINTIES, KINDS, SECTORS, SEVERITIES, URGENCIES, strictestTlp } from './enums.js';
 import { VALUE_LABELS, controls, fieldValueLabel, showFieldError } from './fields.js';
 import { label, rich, t } from './i18n.js';
 import { severityIcon, tlpBadge } from './icons.js';
@@ -141,6 +141,8 @@ function renderForm(main, draft, onDiscard, onConflict) {
   function preview() {
     const reason = readOnlyReason() ?? validate();
     patch(recipients, recipientsPreview(effectiveValues()));
+    // Like an imported item, a draft without a label is treated as TLP:AMBER+STRICT.
+    form.dataset.label = strictestTlp([values.tlp ?? 'amber+strict', draft.base.tlp]);
     form.classList.toggle('exercise', Boolean(values.exercise));
     if (audienceRow) audienceRow.hidden = Boolean(values.exercise);
     patch(banner, values.exercise

@@ -165,6 +165,7 @@ export const MESSAGES = {
 
   // Alert page
   'alert.title': 'Alert',
+  'alert.restrictedTitle': 'Alert {code}',
   'alert.loading': 'Loading alert…',
   'alert.notFound': 'Alert not found. It is not on this node, or you do not have permission to read it.',
   'alert.backToBoard': 'Back to board',

@@ -48,7 +48,8 @@ export function recipientsPreview(values) {
     audience.length > 0 && recipients.length < count && h('p', t('recipients.othersRelay')),
     h('ul', { class: 'recipients' }, recipients.map(member => h('li', { class: isUnreachable(member) ? 'later' : 'now' },
       h('b', member), h('span', nameOf(member)), h('small', delivery(member))))),
-    recipients.filter(isUnreachable).map(member => h('p', { class: 'call hatch-edge' },
+    recipients.filter(isUnreachable).map(member => h('p',
+      { class: 'call hatch-edge', 'data-label': onDuty(member).tlp },
       h('b', t('recipients.call', { member: nameOf(member) })),
       h('span', { class: 'number' }, onDuty(member).number ?? t('member.noPhone')))),
   ];

@@ -6,6 +6,7 @@ import { h, kbd, patch, separated, setChildren } from './dom.js';
 import { label, rich, t } from './i18n.js';
 import { tlpBadge } from './icons.js';
 import { languageName, textOf } from './language.js';
+import { isRestricted } from './marking.js';
 import { DAY_MS, formatTime, localTime, now } from './time.js';
 import { toast } from './toast.js';
 
@@ -71,16 +72,19 @@ function verifiedCell(member, { last_verified: verifiedAt }) {
   ];
 }
 
+/** Renders the label of a restricted alert or contact. */
+const restriction = record => record.tlp && isRestricted(record) && [tlpBadge(record.tlp), ' '];
+
 function row(member) {
   const duty = onDuty(member);
   const { contact } = duty;
   const team = contact?.team ?? fullNameOf(member).split(', ')[1];
   const codes = isUnreachable(member) ? undeliveredTo(member).sort(bySeverityAndAge).map(alert => alert.code) : [];
-  return h('tr', { 'data-member': member, class: isUnreachable(member) && 'off', tabindex: -1 },
+  return h('tr', { 'data-member': member, 'data-label': duty.tlp, class: isUnreachable(member) && 'off', tabindex: -1 },
     h('th', { scope: 'row' }, h('b', member), h('span', nameOf(member) !== member && nameOf(member), h('small', team))),
     contact ? [
       h('td', { class: 'local-time' }, localTimeCell(contact)),
-      h('td', shiftCell(duty)),
+      h('td', restriction(duty), shiftCell(duty)),
       h('td', { class: 'phone' }, phoneCell(member, duty)),
       h('td', { class: 'channels' }, channelsCell(duty)),
       h('td', (contact.languages ?? []).map(languageName).join(', ')),
@@ -93,25 +97,25 @@ function row(member) {
 
 /** Renders the callout for an unreachable member: whom to call, and which alerts to report. */
 function callout(code) {
-  const { contact, people, number } = onDuty(code);
+  const { contact, people, number, tlp } = onDuty(code);
   const alerts = undeliveredTo(code).sort(bySeverityAndAge);
   const [member, name] = [nameOf(code), people[0]?.name ?? contact?.name];
   const advice = !number ? t('roster.noPhone')
     : contact.languages?.includes('en') ? t('roster.askForInEnglish', { name }) : t('roster.askFor', { name });
-  return h('section', { class: 'callnow hatch-edge' },
+  return h('section', { class: 'callnow hatch-edge', 'data-label': tlp },
     h('div', h('h2', number ? t('roster.call', { member }) : t('roster.contact', { member })),
       h('p', unreachableLabel(code)), h('p', advice)),
     h('p', { class: 'big' }, number),
     h('div', h('h3', alerts.length ? t('roster.undelivered') : t('roster.allDelivered')),
-      h('ol', alerts.slice(0, LISTED_ALERTS_MAX).map(alert =>
-        h('li', h('code', alert.code), h('a', { href: `#/alert/${alert.id}` }, textOf(alert).title)))),
+      h('ol', alerts.slice(0, LISTED_ALERTS_MAX).map(alert => h('li', { 'data-label': alert.tlp },
+        h('code', alert.code), restriction(alert), h('a', { href: `#/alert/${alert.id}` }, textOf(alert).title)))),
       alerts.length > LISTED_ALERTS_MAX && h('p', t('roster.moreAlerts', { count: alerts.length - LISTED_ALERTS_MAX }))));
 }
 
 /** Renders the header of the printed contact sheet. */
 function sheetHeader() {
   const time = new Date(now()).toISOString().slice(0, 16).replace('T', ' ');
-  return h('header', { class: 'sheet' }, tlpBadge('green'), h('b', t('sheet.title')),
+  return h('header', { class: 'sheet' }, h('b', t('sheet.title')),
     h('p', t('sheet.printed', { node: state.status.name, time, epoch: state.charter.epoch })),
     h('p', { class: 'copy-number' }, t('sheet.copyNumber')));
 }
@@ -119,7 +123,7 @@ function sheetHeader() {
 export function openRoster(main) {
   let query = '';
   let selected = 0;
-  const page = h('div', { class: 'roster' });
+  const page = h('div', { class: 'roster', 'data-label': 'green' });
   setChildren(main, page);
 
   const matches = member =>

@@ -1,6 +1,6 @@
 // Client-side state, the queries that views run on it, and change notification. Only live-updates.js modifies it.
 
-import { ROLES, SEVERITIES } from './enums.js';
+import { ROLES, SEVERITIES, strictestTlp } from './enums.js';
 import { t } from './i18n.js';
 import { formatTime, now } from './time.js';
 
@@ -122,7 +122,10 @@ export const receivedAt = alert => alert.received_at ?? alert.issued_at;
 /** Returns the active alerts that a member has not received. If it is unreachable, they must be reported by phone. */
 export const undeliveredTo = member => realAlerts().filter(alert => progressOf(alert, member).mark === 'missing');
 
-/** Returns a member's current duty contact, the people on shift, and its phone numbers in calling order. */
+/**
+ * Returns a member's current duty contact, the people on shift, its phone numbers in calling order, and the strictest
+ * TLP label of these.
+ */
 export function onDuty(member) {
   const at = now();
   // A missing bound parses as NaN, and every comparison with NaN is false.
@@ -136,12 +139,13 @@ export function onDuty(member) {
   const people = currentShifts(contact)
     .sort((a, b) => (a.duty === 'backup') - (b.duty === 'backup'))
     .map(({ person, to }) => {
-      const { name, phones: [phone] = [] } = state.contacts.get(person) ?? { name: person };
-      return { name, to, number: phone?.number ?? null };
+      const { name, tlp, phones: [phone] = [] } = state.contacts.get(person) ?? { name: person };
+      return { name, tlp, to, number: phone?.number ?? null };
     });
   const phoneRank = phone => PHONE_CALL_ORDER.indexOf(phone.usage ?? 'voice') + 1 || PHONE_CALL_ORDER.length + 1;
   const phones = [...(contact?.phones ?? [])].sort((a, b) => phoneRank(a) - phoneRank(b));
-  return { contact, people, phones, number: people[0]?.number ?? phones[0]?.number ?? null };
+  const tlp = strictestTlp([contact, ...people].map(item => item?.tlp));
+  return { contact, people, phones, tlp, number: people[0]?.number ?? phones[0]?.number ?? null };
 }
 
 // Changes are batched. After a render, the next one is delayed by as long as that render took, so that a burst of a
