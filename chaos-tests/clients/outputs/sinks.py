@@ -127,6 +127,7 @@ def syslog():
         until("lines from both sinks", lambda: all(sum(alert in line for line in log.open()) >= 2 for alert in (first, second)))
     *head, event = log.read_text().splitlines()[0].split(" ", 3)
     assert head == ["crit", "ua-1", "alert.created"] and json.loads(event)["data"]["title"] == "Мережа"
+    assert event.startswith('{"dataclassification":"TLP:GREEN",'), event
 
 
 async def jetstream():
@@ -170,6 +171,14 @@ def mail():
     subjects = [(message["Subject"].split(" UA ")[0], message["Subject"].split(": ")[1]) for message in messages]
     assert subjects == [("TLP:GREEN SEVERE", "Мережа лежить"), ("TLP:GREEN NOW EXTREME", "Slow mail"), ("TLP:GREEN CANCELLED", "Мережа лежить")], subjects
     assert "Recommended action: Call us." in messages[0].get_content()
+
+    # The title of a sealed alert is never in the subject, even if the sink receives the whole alert.
+    vatra("sink", "remove", "duty")
+    add("email", "cleared", f"starttls://localhost:{relay.port}", *people, "--tlp", "red", "--whole")
+    red = publish("MARKER", severity="severe", tlp="red", audience=["LT"])
+    until("the sealed alert", lambda: "MARKER" in messages[-1].get_content())
+    subject = f"TLP:RED SEVERE UA {call('GET', f'/alerts/{red}')['code']}"
+    assert messages[-1]["Subject"] == subject and messages[-1].get_content().startswith(f"{subject}: MARKER")
 
 
 for test in (webhooks, syslog, lambda: asyncio.run(jetstream()), mail):

@@ -102,6 +102,8 @@ fn tls(config: &SinkConfig, url: &Url) -> Result<TlsParameters, lettre::transpor
 }
 
 /// Returns the subject and body of the e-mail. TLP 2.0 requires the label at the start of both.
+///
+/// Subjects appear in relay logs and on lock screens, so the title of a sealed record is only in the body.
 fn compose(message: &Message) -> (String, String) {
     let label = message.attribute("dataclassification");
     let field = |name| message.field(name).unwrap_or_default();
@@ -114,8 +116,10 @@ fn compose(message: &Message) -> (String, String) {
     };
     let state = if message.is_exercise() { format!("exercise {state}") } else { state };
     let title = message.field("title").or(message.field("name")).unwrap_or("see the node for details");
-    let subject = format!("{label} {} {} {}: {title}", state.to_uppercase(), field("owner"), field("code"));
-    let mut text = vec![subject.trim().to_owned()];
+    let summary = format!("{label} {} {} {}", state.to_uppercase(), field("owner"), field("code")).trim().to_owned();
+    let mut text = vec![format!("{summary}: {title}")];
+    let is_open = matches!(field("tlp"), "clear" | "green") && message.event["data"].get("audience").is_none();
+    let subject = if is_open { text[0].clone() } else { summary };
     text.extend(message.field("body").map(str::to_owned));
     text.extend(message.field("instruction").map(|instruction| format!("Recommended action: {instruction}")));
     text.push(format!(
@@ -123,5 +127,5 @@ fn compose(message: &Message) -> (String, String) {
         message.attribute("time"),
         message.record
     ));
-    (text[0].clone(), text.join("\n\n"))
+    (subject, text.join("\n\n"))
 }

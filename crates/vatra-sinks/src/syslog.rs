@@ -6,6 +6,7 @@
 
 use std::io::ErrorKind;
 
+use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::connect::Endpoint;
@@ -42,6 +43,14 @@ fn frame(node: &str, message: &Message) -> String {
             None => 6,
         };
     let (priority, time) = (FACILITY * 8 + severity, message.attribute("recordedtime"));
-    let line = format!("<{priority}>1 {time} {node} vatra - {} - {}", message.kind(), message.event);
+    let line = format!("<{priority}>1 {time} {node} vatra - {} - {}", message.kind(), label_first(&message.event));
     format!("{} {line}", line.len())
+}
+
+/// Serialises an event with its TLP label as the first member, because receivers truncate long messages.
+fn label_first(event: &Value) -> String {
+    let members = event.as_object().into_iter().flatten();
+    let (label, rest): (Vec<_>, Vec<_>) = members.partition(|(name, _)| *name == "dataclassification");
+    let members = label.into_iter().chain(rest).map(|(name, value)| format!("{}:{value}", Value::from(&**name)));
+    format!("{{{}}}", Vec::from_iter(members).join(","))
 }
