@@ -98,7 +98,7 @@ def invalid_requests_return_standard_errors():
         ("GET", "/taxii2/", {"Accept": "application/json"}, None, 406),
         ("GET", "/taxii2/", {"Accept": "application/taxii+json;version=2.0"}, None, 406),
         ("GET", "/api/ops/status/none/", {}, None, 404), ("GET", "/api/ops/collections/none/", {}, None, 404),
-        ("GET", "/api/exercise/collections/roster/objects/", {}, None, 404), ("GET", ALERTS + "objects/?limit=-1", {}, None, 400),
+        ("GET", "/api/exercise/collections/alerts/objects/", {}, None, 403), ("GET", ALERTS + "objects/?limit=-1", {}, None, 400),
         ("GET", INBOX + "objects/", {}, None, 403), ("POST", ALERTS + "objects/", envelope, "{}", 403),
         ("DELETE", ALERTS + "objects/x/", {}, None, 403), ("DELETE", INBOX + "objects/x/", {}, None, 403),
         ("POST", INBOX + "objects/", {"Content-Type": "application/json"}, "{}", 415),

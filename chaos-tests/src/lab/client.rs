@@ -34,6 +34,8 @@ pub struct HttpResponse {
     pub etag: String,
     /// Value of the `X-TAXII-Date-Added-Last` header; empty if absent.
     pub added_last: String,
+    /// Value of the `Vatra-TLP` header; empty if absent.
+    pub tlp: String,
     /// Response body.
     pub text: String,
 }
@@ -135,6 +137,7 @@ impl Client {
             content_type,
             etag,
             added_last: header("x-taxii-date-added-last"),
+            tlp: header("vatra-tlp"),
             text: response.body_mut().with_config().limit(RESPONSE_BYTES_MAX).read_to_string()?,
         })
     }

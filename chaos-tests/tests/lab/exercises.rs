@@ -1,7 +1,7 @@
 //! Exercises on real nodes.
 
 use anyhow::Result;
-use chaos_tests::lab::{Lab, LabConfig, Start, Topology};
+use chaos_tests::lab::{Lab, LabConfig, Start, Topology, text};
 use serde_json::json;
 use ureq::http::Method;
 
@@ -12,7 +12,7 @@ const PL: usize = 1;
 const LT: usize = 2;
 
 /// Starts an exercise between UA and LT. PL relays between them without taking part.
-fn lab_with_exercise() -> Result<Lab> {
+pub(crate) fn lab_with_exercise() -> Result<Lab> {
     let lab = Lab::running(&LabConfig::of(&["UA", "PL", "LT"]).with_topology(Topology::Line))?;
     vatra(&lab, UA, "exercise start lantern --members LT --until 1h")?;
     lab.wait_until(30, "exercise", || Ok(vatra(&lab, LT, "exercise status")?[0]["name"] == "LANTERN"))?;
@@ -44,13 +44,15 @@ fn exercise_alerts_are_opt_in_and_marked() -> Result<()> {
         let text = read(path)?;
         assert!(text.contains("Real") && !text.contains("Blackout"), "{path}: {text}");
     }
+    let token = vatra(&lab, UA, "token add --name platform --role subscriber --tlp amber --exercises")?;
+    let platform = ua.with_token(&text(&token, "token"));
     for (path, mark) in [
         ("/api/v1/alerts?exercise=lantern", r#""name":"LANTERN""#),
         ("/api/exercise/collections/alerts/objects/", "exercise:LANTERN"),
         ("/feeds/exercise/misp/manifest.json", "exercise:LANTERN"),
         (&format!("/feeds/exercise/cap/{id}.xml"), "<status>Exercise<"),
     ] {
-        let text = read(path)?;
+        let text = platform.send_with(Method::GET, path, &[("accept", "*/*")], Vec::new())?.text;
         assert!(text.contains("EXERCISE Blackout") && text.contains(mark) && !text.contains("Real"), "{path}: {text}");
     }
     let stream = ua.follow(Start::First)?;

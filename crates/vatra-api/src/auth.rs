@@ -83,6 +83,8 @@ pub struct Token {
     pub clearance: Tlp,
     /// Members to which the client may address records. `None` means unrestricted.
     pub may_address: Option<Vec<MemberCode>>,
+    /// Whether TAXII and the feeds serve exercises to the client instead of real data.
+    pub exercises: bool,
 }
 
 impl fmt::Debug for Token {
@@ -98,6 +100,7 @@ pub struct Caller {
     role: Role,
     clearance: Tlp,
     may_address: Option<Arc<[MemberCode]>>,
+    exercises: bool,
     /// Channel that closes when the token is removed or changed.
     token: Option<watch::Receiver<()>>,
 }
@@ -106,7 +109,7 @@ impl Caller {
     /// Creates an identity that is not tied to a token, for tests and unauthenticated routes.
     #[must_use]
     pub fn new(name: &str, role: Role, clearance: Tlp) -> Caller {
-        Caller { name: name.into(), role, clearance, may_address: None, token: None }
+        Caller { name: name.into(), role, clearance, may_address: None, exercises: false, token: None }
     }
 
     /// Returns the token's configured name.
@@ -146,6 +149,26 @@ impl Caller {
     #[must_use]
     pub fn may_address(&self) -> Option<&[MemberCode]> {
         self.may_address.as_deref()
+    }
+
+    /// Returns whether TAXII and the feeds serve exercises to the client instead of real data.
+    pub(crate) fn is_for_exercises(&self) -> bool {
+        self.exercises
+    }
+
+    /// Fails with 403 unless the token is for the realm of a TAXII root or feed.
+    ///
+    /// A token is for exactly one realm, because consumers merge everything that they can read.
+    pub(crate) fn check_realm(&self, is_exercise: bool) -> Result<(), Problem> {
+        let (detail, remedy) = match (is_exercise, self.exercises) {
+            (true, false) => ("was not created for exercises", "create a token with `vatra token add --exercises`"),
+            (false, true) => (
+                "was created for exercises and cannot access real data over TAXII or feeds",
+                "use /api/exercise/ or /feeds/exercise/, or a token created without --exercises",
+            ),
+            _ => return Ok(()),
+        };
+        Err(Problem::forbidden(format!("token {:?} {detail}", self.name)).with_remedy(remedy))
     }
 
     /// Resolves when the client's token is removed or changed. Used to close the client's streams.
@@ -281,6 +304,7 @@ impl TokenEntry {
             caller: Caller {
                 token: Some(receiver),
                 may_address: token.may_address.as_deref().map(Arc::from),
+                exercises: token.exercises,
                 ..caller
             },
             bucket: Mutex::new(TokenBucket::new(rate)),
@@ -293,6 +317,7 @@ impl TokenEntry {
         let Caller { name, role, clearance, .. } = &self.caller;
         (self.sha256, &**name, *role, *clearance) == (token.sha256, &*token.name, token.role, token.clearance)
             && self.caller.may_address() == token.may_address.as_deref()
+            && self.caller.exercises == token.exercises
     }
 
     fn check_rate(&self, rate: Rate) -> Result<(), Problem> {
@@ -351,6 +376,7 @@ mod tests {
             role,
             clearance: Tlp::Green,
             may_address: None,
+            exercises: false,
         }
     }
 

@@ -18,7 +18,8 @@ use crate::problem::Problem;
 const REQUEST_HEADERS: HeaderValue =
     HeaderValue::from_static("authorization, content-type, idempotency-key, if-match, last-event-id");
 /// Response headers that cross-origin pages may read.
-const EXPOSED_HEADERS: HeaderValue = HeaderValue::from_static("etag, location, retry-after, vatra-bundle-entries");
+const EXPOSED_HEADERS: HeaderValue =
+    HeaderValue::from_static("etag, location, retry-after, vatra-bundle-entries, vatra-tlp");
 /// Time for which a browser may cache a preflight result, in seconds.
 const MAX_AGE: HeaderValue = HeaderValue::from_static("600");
 

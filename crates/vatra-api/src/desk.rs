@@ -36,6 +36,8 @@ pub(crate) struct Me<'a> {
     role: &'static str,
     /// Most restrictive TLP label that the client may read.
     clearance: Tlp,
+    /// Whether TAXII and the feeds serve exercises to the client instead of real data.
+    exercises: bool,
     #[serde(flatten)]
     identity: Identity,
 }
@@ -154,6 +156,8 @@ pub struct ConflictingValue {
 /// Shift handover report for a duty desk.
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 pub struct DutyReport {
+    /// Strictest TLP label of the alerts and contacts in the report, and at least `green`.
+    pub tlp: Tlp,
     /// Time at which the report was generated.
     pub at: WallMs,
     /// Start of the period in which alerts count as new.
@@ -181,6 +185,8 @@ pub struct DutyAlert {
     pub owner: MemberCode,
     /// Alert severity.
     pub severity: Severity,
+    /// TLP label of the alert.
+    pub tlp: Tlp,
     /// Alert title.
     pub title: String,
     /// Time at which this node stored the alert.
@@ -199,6 +205,8 @@ pub struct OnCall {
     pub member: MemberCode,
     /// Contact id. Null if the member has no contact with a telephone number.
     pub contact: Option<RecordId>,
+    /// Strictest TLP label of the contact and of the person on shift. Null if there is no contact.
+    pub tlp: Option<Tlp>,
     /// Contact name.
     pub name: Option<String>,
     /// Person on shift, if specified.
@@ -217,7 +225,13 @@ pub(crate) async fn me<S: Service>(call: Call<S>) -> Result<Response, Problem> {
     call.no_parameters()?;
     let caller = &call.caller;
     let identity = call.service().identity();
-    let me = Me { name: caller.name(), role: caller.role().as_str(), clearance: caller.clearance(), identity };
+    let me = Me {
+        name: caller.name(),
+        role: caller.role().as_str(),
+        clearance: caller.clearance(),
+        exercises: caller.is_for_exercises(),
+        identity,
+    };
     Ok(to_json_response(StatusCode::OK, &me))
 }
 

@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use axum::body::Body;
 use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE, ETAG, IF_NONE_MATCH};
-use axum::http::{Method, StatusCode};
+use axum::http::{HeaderName, Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use futures::{StreamExt, stream};
 use sha2::{Digest, Sha256};
 use uuid::Uuid;
-use vatra_formats::export::{Publisher, cap, csaf, misp, record_uuid, vcard};
+use vatra_formats::export::{Publisher, cap, csaf, misp, record_uuid, tlp_label, vcard};
 use vatra_model::schema::enums::{AlertKind, ContactStatus, Tlp};
 use vatra_model::{MemberCode, RecordId, RecordKind, WallMs};
 
@@ -21,6 +21,9 @@ use crate::{Problem, Service};
 const ATOM_ENTRIES_MAX: usize = 500;
 /// Number of records read per batch when streaming a feed file.
 const READ_BATCH_RECORDS: usize = 64;
+
+/// Response header with the strictest TLP label of the records in a file. Index files have no other place for it.
+const TLP_HEADER: HeaderName = HeaderName::from_static("vatra-tlp");
 
 /// A file served under `/feeds/`.
 #[derive(Clone, Copy)]
@@ -114,6 +117,7 @@ pub(crate) async fn serve<S: Service>(call: Call<S>) -> Result<Response, Problem
         Some(path) => (true, "/feeds/exercise/cap", path),
         None => (false, "/feeds/cap", path),
     };
+    call.caller.check_realm(is_exercise)?;
     let file = FeedFile::from_path(path).ok_or_else(not_found)?;
     if !matches!(*call.request.method(), Method::GET | Method::HEAD) {
         return Err(Problem::method_not_allowed("GET"));
@@ -155,7 +159,15 @@ pub(crate) async fn serve<S: Service>(call: Call<S>) -> Result<Response, Problem
         .get(IF_NONE_MATCH)
         .and_then(|tags| tags.to_str().ok())
         .is_some_and(|tags| tags.contains(&etag));
-    let headers = [(ETAG, &*etag), (CACHE_CONTROL, "private, no-cache"), (CONTENT_TYPE, file.media_type())];
+    // A record above the clearance is exported as a placeholder, which is labelled with the clearance.
+    let tlp = records.iter().map(|entry| entry.summary.tlp.min(clearance)).max().unwrap_or(Tlp::Clear);
+    let label = tlp_label(tlp);
+    let headers = [
+        (ETAG, &*etag),
+        (CACHE_CONTROL, "private, no-cache"),
+        (CONTENT_TYPE, file.media_type()),
+        (TLP_HEADER, &*label),
+    ];
     if is_cached {
         return Ok((StatusCode::NOT_MODIFIED, headers).into_response());
     }
@@ -167,6 +179,8 @@ pub(crate) async fn serve<S: Service>(call: Call<S>) -> Result<Response, Problem
             let piece = |entry| {
                 Ok(archive
                     .read(entry, clearance)?
+                    // A record whose label was raised after the selection appears at the next poll.
+                    .filter(|published| published.view.summary().tlp <= tlp)
                     .and_then(|published| file.chunk(&published, &publisher, base_path))
                     .unwrap_or_default())
             };
@@ -179,7 +193,7 @@ pub(crate) async fn serve<S: Service>(call: Call<S>) -> Result<Response, Problem
         }
         FeedFile::CapFeed(_) => {
             let next = records.get(limit - 1).map(|last| format!("{base_path}.{}.atom", last.added.0));
-            cap::feed(&publisher, newest, next.as_deref(), &read(records).await?).into()
+            cap::feed(&publisher, tlp, newest, next.as_deref(), &read(records).await?).into()
         }
         // These files cover every record, so stream them instead of buffering them.
         _ => {

@@ -28,9 +28,11 @@ pub struct IndicatorsQuery {
 }
 
 /// One page of an alert's indicators.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 #[schemars(rename = "IndicatorPage")]
 pub struct IndicatorPage {
+    /// TLP label of the alert, which applies to its indicators.
+    pub tlp: Tlp,
     /// Indicators of this page.
     pub items: Vec<Indicator>,
     /// Cursor of the next page, to be passed as `cursor`. Null on the last page.

@@ -40,6 +40,7 @@
 //!         role: Role::Subscriber,
 //!         clearance: Tlp::Green,
 //!         may_address: None,
+//!         exercises: false,
 //!     };
 //!     let config = ApiConfig { tokens: vec![token], ..ApiConfig::default() };
 //!

@@ -128,10 +128,15 @@ pub(crate) async fn serve<S: Service>(call: Call<S>) -> Result<Response, Problem
     };
     check_accept(call.request.headers())?;
     let root = |title: &str| json!({"title": title, "versions": [TAXII], "max_content_length": BODY_BYTES_MAX});
-    let resource = match &Vec::from_iter(path.split('/').skip(1))[..] {
+    let segments = Vec::from_iter(path.split('/').skip(1));
+    if let ["api", root, ..] = segments[..] {
+        call.caller.check_realm(root == "exercise")?;
+    }
+    let resource = match &segments[..] {
         ["taxii2"] => {
             let title = format!("Vatra at {}", call.service().identity().node);
-            json!({"title": title, "default": "/api/ops/", "api_roots": ["/api/ops/", "/api/exercise/"]})
+            let root = if call.caller.is_for_exercises() { "/api/exercise/" } else { "/api/ops/" };
+            json!({"title": title, "default": root, "api_roots": [root]})
         }
         ["api", "ops"] => root("Operations"),
         ["api", "exercise"] => root("Exercises"),

@@ -160,7 +160,8 @@ fn strip_empty(mut value: Value) -> Value {
     value
 }
 
-fn tlp_label(tlp: Tlp) -> String {
+/// Returns a label as TLP 2.0 writes it, such as `TLP:AMBER+STRICT`.
+pub fn tlp_label(tlp: Tlp) -> String {
     format!("TLP:{}", tlp.as_str().to_uppercase())
 }
 

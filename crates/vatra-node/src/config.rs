@@ -139,6 +139,8 @@ pub struct TokenConfig {
     pub tlp: Tlp,
     /// Members that the client may address records to, or `None` for no restriction.
     pub may_address: Option<Vec<MemberCode>>,
+    /// Whether TAXII and the feeds serve exercises to the client instead of real data.
+    pub exercises: bool,
 }
 
 /// Settings of the `[store]` section.

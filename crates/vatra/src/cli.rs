@@ -39,6 +39,7 @@ mod status;
 mod subscription;
 mod tail;
 mod target;
+mod tlp;
 mod token;
 
 use std::process::ExitCode;

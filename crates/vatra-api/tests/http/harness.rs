@@ -30,6 +30,7 @@ impl Default for TestConfig {
             role,
             clearance: Tlp::Green,
             may_address: None,
+            exercises: false,
         });
         let low = Token {
             name: "low".to_owned(),
@@ -37,6 +38,7 @@ impl Default for TestConfig {
             role: Role::Admin,
             clearance: Tlp::Clear,
             may_address: None,
+            exercises: false,
         };
         let api = ApiConfig { tokens: tokens.into_iter().chain([low]).collect(), ..ApiConfig::default() };
         TestConfig { api, hub: HubConfig::default(), server: ServerConfig::default() }

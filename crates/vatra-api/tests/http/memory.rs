@@ -375,7 +375,7 @@ impl Service for Node {
         let has_more = items.len() > query.limit;
         items.truncate(query.limit);
         let next = items.last().map(cursor_of).filter(|_| has_more);
-        Ok(Some(IndicatorPage { items, next, total, missing }))
+        Ok(Some(IndicatorPage { tlp: query.clearance, items, next, total, missing }))
     }
 
     async fn history(&self, id: RecordId, query: HistoryQuery) -> Result<Page<HistoryItem>, ServiceError> {

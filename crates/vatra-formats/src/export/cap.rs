@@ -134,11 +134,14 @@ fn info(publication: Publication<'_>, lang: Option<&str>, title: &str, body: Opt
 /// Each revision has its own entry ID, because feed readers skip IDs that they have already seen.
 pub fn entry(publication: Publication<'_>, directory: &str) -> String {
     let (name, publisher) = (identifier(publication), publication.publisher);
+    let (tlp, title) = (publication.alert.tlp, publication.title());
+    // Feed readers display the title, but not `<rights>`.
+    let title = if tlp > Tlp::Green { format!("{} {title}", tlp_label(tlp)) } else { title };
     let parts = [
         elements("id", [named_uuid(&[publisher.sender.as_bytes(), name.as_bytes()]).urn().to_string()]),
-        elements("title", [publication.title()]),
+        elements("title", [title]),
         elements("updated", [publication.history.last_revision().to_string()]),
-        elements("rights", [tlp_label(publication.alert.tlp)]),
+        elements("rights", [tlp_label(tlp)]),
         format!("<author>{}</author>\n", elements("name", [publisher.name_of(publication.alert.owner)])),
     ];
     format!(
@@ -147,11 +150,13 @@ pub fn entry(publication: Publication<'_>, directory: &str) -> String {
     )
 }
 
-/// Returns one page of the Atom feed. `next` is the URL of the following page (RFC 5005 section 3).
-pub fn feed(publisher: &Publisher, updated: WallMs, next: Option<&str>, entries: &str) -> String {
+/// Returns one page of the Atom feed. `tlp` is the strictest label of `entries`, and `next` is the URL of the following
+/// page (RFC 5005 section 3).
+pub fn feed(publisher: &Publisher, tlp: Tlp, updated: WallMs, next: Option<&str>, entries: &str) -> String {
     let parts = [
         elements("id", [named_uuid(&[publisher.sender.as_bytes()]).urn().to_string()]),
         elements("title", ["Vatra alerts"]),
+        elements("rights", [tlp_label(tlp)]),
         elements("updated", [updated.to_string()]),
         next.map(|next| format!("<link rel=\"next\" href=\"{}\"/>\n", escape_xml(next))).unwrap_or_default(),
     ];

@@ -146,6 +146,10 @@ pub(super) struct RawToken {
     /// If it is set, the client may create only records that are sealed for a subset of these members.
     #[cfg_attr(test, schemars(with = "Option<Vec<String>>"))]
     pub may_address: Option<Vec<MemberCode>>,
+    /// If it is `true`, TAXII and the feeds serve exercises to the client, and no real data. Other clients cannot read
+    /// exercises there.
+    #[serde(default)]
+    pub exercises: bool,
 }
 
 /// Local storage. Changes require a restart.

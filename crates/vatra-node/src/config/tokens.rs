@@ -86,6 +86,9 @@ impl TokensFile {
             let codes: Vec<&str> = members.iter().map(MemberCode::as_str).collect();
             text.push_str(&format!("may_address = {}\n", toml::Value::from(codes)));
         }
+        if token.exercises {
+            text.push_str("exercises = true\n");
+        }
         TokensFile::parse(Source { path, text })
     }
 
@@ -126,7 +129,7 @@ fn read_token(source: &Source, raw: &RawToken) -> Result<TokenConfig, ConfigErro
         .ok_or_else(|| source.error("api.token.role", role, one_of(TokenRole::NAMES)))?;
     let labels: Vec<&str> = Tlp::ALL.iter().map(|label| label.as_str()).collect();
     let tlp = source.enum_value("api.token.tlp", raw.tlp.as_ref(), Tlp::Green, Tlp::find, &labels)?;
-    Ok(TokenConfig { name, sha256, role, tlp, may_address: raw.may_address.clone() })
+    Ok(TokenConfig { name, sha256, role, tlp, may_address: raw.may_address.clone(), exercises: raw.exercises })
 }
 
 /// Validates a token name. The error describes the valid names.
@@ -148,6 +151,7 @@ mod tests {
             role: TokenRole::Operator,
             tlp: Tlp::Amber,
             may_address: None,
+            exercises: false,
         }
     }
 

@@ -50,6 +50,7 @@ pub(super) fn api_config(config: &NodeConfig) -> ApiConfig {
         },
         clearance: token.tlp,
         may_address: token.may_address.clone(),
+        exercises: token.exercises,
     });
     ApiConfig {
         tokens: tokens.collect(),

@@ -141,6 +141,7 @@ impl NodeService {
             let at = wall();
             let since = since.unwrap_or(WallMs(at.0.saturating_sub(SHIFT_MS)));
             let mut duty = DutyReport {
+                tlp: Tlp::Green,
                 at,
                 since,
                 new: Vec::new(),
@@ -157,6 +158,7 @@ impl NodeService {
                 add_alert(&mut duty, &frontiers, (received_at(&snapshot, row.record)?, claim), &alert, &entries);
             }
             duty.on_call = on_call(inner, &frontiers, &unreachable, clearance, at)?;
+            duty.tlp = duty.on_call.iter().filter_map(|call| call.tlp).fold(duty.tlp, Tlp::max);
             Ok(duty)
         })
         .await
@@ -240,6 +242,7 @@ fn add_alert(
         code: alert.code.clone(),
         owner: alert.owner,
         severity: alert.severity,
+        tlp: alert.tlp,
         title: alert.title.clone(),
         received_at,
         missing,
@@ -257,6 +260,7 @@ fn add_alert(
     for (belongs, list) in lists {
         if belongs && list.len() < DUTY_ALERTS_MAX {
             list.push(item.clone());
+            duty.tlp = duty.tlp.max(item.tlp);
         }
     }
 }
@@ -284,6 +288,7 @@ fn on_call(
         OnCall {
             member,
             contact: best.map(|contact| contact.id),
+            tlp: best.into_iter().chain(on_shift).map(|contact| contact.tlp).max(),
             name: best.map(|contact| contact.name.clone()),
             person,
             phones,

@@ -17,7 +17,8 @@ pub(super) fn page(inner: &Inner, alert: RecordId, query: &IndicatorsQuery) -> a
     let snapshot = views.reader.snapshot()?;
     let view = views.view(&snapshot, alert)?.filter(|view| view.summary().tlp <= query.clearance);
     let Some(View::Alert(alert)) = view else { return Ok(None) };
-    let page = IndicatorPage { total: alert.indicators_total, ..IndicatorPage::default() };
+    let page =
+        IndicatorPage { tlp: alert.tlp, items: Vec::new(), next: None, total: alert.indicators_total, missing: 0 };
     let mut page = Pager { query, bytes: 0, last: None, page };
     let mut is_full = page.add(None, alert.indicators.clone());
     for part in alert.active_parts() {

@@ -59,11 +59,3 @@ pub(super) fn print_preview(preview: &Value, out: &mut Printer) -> anyhow::Resul
     list(preview, "warnings").iter().for_each(|warning| print::warning(&flat(warning)));
     Ok(())
 }
-
-/// Returns `title`, prefixed with the TLP label if the record is sealed.
-pub(super) fn labelled(record: &Value, title: &str) -> String {
-    match record.get("audience") {
-        Some(_) => format!("[{}] {title}", text(record, "tlp").to_uppercase()),
-        None => title.to_owned(),
-    }
-}

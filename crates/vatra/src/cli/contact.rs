@@ -18,6 +18,7 @@ use super::input;
 use super::print::{self, Printer};
 use super::status::{effective_status, flat, text};
 use super::target::Target;
+use super::tlp::labelled;
 
 /// Maximum number of contacts per list request.
 const PAGE_ITEMS_MAX: usize = 200;
@@ -161,7 +162,7 @@ fn row(contact: &Value) -> Vec<String> {
         text(contact, "id"),
         text(contact, "owner"),
         effective_status(contact) + if keys.iter().any(has_expired) { ", key expired" } else { "" },
-        print::truncate(&text(contact, "name"), 30),
+        print::truncate(&labelled(contact, &text(contact, "name")), 30),
         text(contact, "role"),
         elements("phones", "number"),
         elements("emails", "address"),
@@ -175,7 +176,7 @@ fn show(id: RecordPrefix, target: &Target, out: &mut Printer) -> anyhow::Result<
         out.json(&contact)?;
         return Ok(Exit::Success);
     }
-    out.line(&print::bold(&print::sanitize(&text(&contact, "name"))))?;
+    out.line(&print::bold(&print::sanitize(&labelled(&contact, &text(&contact, "name")))))?;
     for (name, value) in contact.as_object().into_iter().flatten() {
         if name == "name" || value.is_null() || value.as_array().is_some_and(Vec::is_empty) {
             continue;

@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 use clap::{Args, Subcommand};
 use serde_json::Value;
 use vatra_api::limits::DUTY_ALERTS_MAX;
+use vatra_formats::export::tlp_label;
 use vatra_model::WallMs;
 
 use super::alert::short_minutes;
@@ -14,6 +15,7 @@ use super::input;
 use super::print::{self, Printer, truncate};
 use super::status::{format_time, text};
 use super::target::Target;
+use super::tlp::{self, labelled};
 
 /// Maximum number of rows per table. Further alerts are only counted.
 const LINES_MAX: usize = 12;
@@ -86,6 +88,7 @@ fn assignee(alert: &Value) -> String {
 }
 
 fn show(duty: &Value, out: &mut Printer) -> anyhow::Result<()> {
+    out.line(&tlp::heading(tlp::of(duty)))?;
     out.line(&format!("since {}", format_time(&text(duty, "since"))))?;
     for Section { field, heading } in SECTIONS {
         let alerts = items(duty, field);
@@ -99,7 +102,7 @@ fn show(duty: &Value, out: &mut Printer) -> anyhow::Result<()> {
             let mut row =
                 ["severity", "owner", "received_at", "code", "title"].map(|field| text(alert, field)).to_vec();
             row[2] = short_minutes(&row[2]);
-            row[4] = truncate(&row[4], if shows_missing { TITLE_CHARS_NARROW } else { TITLE_CHARS });
+            row[4] = truncate(&labelled(alert, &row[4]), if shows_missing { TITLE_CHARS_NARROW } else { TITLE_CHARS });
             row.extend(shows_missing.then(|| missing(alert)));
             row.push(assignee(alert));
             row
@@ -123,7 +126,7 @@ fn show(duty: &Value, out: &mut Printer) -> anyhow::Result<()> {
             text(call, "member"),
             phone_number(call),
             text(call, "local_time"),
-            contact_name(call),
+            labelled(call, &contact_name(call)),
             format_time(&text(call, "as_of")),
             reach.to_owned(),
         ]
@@ -148,8 +151,9 @@ fn contact_name(call: &Value) -> String {
 
 /// Renders the shift handover as Markdown that is also readable as plain text.
 fn handover(duty: &Value) -> String {
+    let label = tlp_label(tlp::of(duty));
     let mut page = format!(
-        "# Shift handover, {} UTC\n\nSince {} UTC.\n",
+        "# {label} Shift handover, {} UTC\n\nSince {} UTC.\n",
         format_time(&text(duty, "at")),
         format_time(&text(duty, "since"))
     );
@@ -169,7 +173,7 @@ fn handover(duty: &Value) -> String {
                 text(alert, "code"),
                 text(alert, "severity"),
                 text(alert, "owner"),
-                escape_markdown(&text(alert, "title"))
+                labelled(alert, &escape_markdown(&text(alert, "title")))
             );
         }
     }
@@ -183,10 +187,10 @@ fn handover(duty: &Value) -> String {
             "- {}: {} {}{local_time}{reach}",
             text(call, "member"),
             phone_number(call),
-            escape_markdown(&contact_name(call))
+            labelled(call, &escape_markdown(&contact_name(call)))
         );
     }
-    page.push_str("\n## Notes\n\n\n");
+    let _ = write!(page, "\n## Notes\n\n\n\n{label}\n");
     page
 }
 

@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 use ureq::http::Method;
 use vatra_api::{ControlCommand, ExerciseStatus};
 use vatra_model::WallMs;
+use vatra_model::schema::enums::Tlp;
 use vatra_model::view::AlertView;
 
 use self::script::{ExerciseTime, Script, Step};
@@ -88,15 +89,19 @@ struct ExerciseState {
     exercise: ExerciseStatus,
     /// Alerts published by the participants, oldest first, excluding the announcement.
     alerts: Vec<AlertView>,
+    /// Strictest TLP label of the exercise's alerts, including the announcement, and at least TLP:GREEN.
+    tlp: Tlp,
 }
 
 impl ExerciseState {
     fn read(api: &Api, name: &str) -> anyhow::Result<ExerciseState> {
         let exercise = find(api, name)?;
         let mut alerts: Vec<AlertView> = serde_json::from_value(all_pages(api, "/api/v1/alerts", Some(name))?.into())?;
-        alerts.retain(|alert| alert.id != exercise.announcement && exercise.members.contains(alert.owner));
+        alerts.retain(|alert| exercise.members.contains(alert.owner));
+        let tlp = alerts.iter().map(|alert| alert.tlp).fold(Tlp::Green, Tlp::max);
+        alerts.retain(|alert| alert.id != exercise.announcement);
         alerts.sort_by_key(|alert| alert.issued_at);
-        Ok(ExerciseState { exercise, alerts })
+        Ok(ExerciseState { exercise, alerts, tlp })
     }
 
     fn time(&self, at: WallMs) -> ExerciseTime {
@@ -247,13 +252,7 @@ fn show(exercises: &[ExerciseStatus], json: &Value, out: &mut Printer) -> anyhow
 fn show_steps(progress: &ExerciseState, script: &Script, out: &mut Printer) -> anyhow::Result<Exit> {
     const COLUMNS: [&str; 5] = ["step", "at", "member", "state", "message"];
     let rows = Vec::from_iter(script.steps.iter().map(|step| {
-        vec![
-            step.id.clone(),
-            step.at.to_string(),
-            step.member.to_string(),
-            progress.state(step),
-            step.alert.title.clone(),
-        ]
+        vec![step.id.clone(), step.at.to_string(), step.member.to_string(), progress.state(step), step.labelled_title()]
     }));
     let mut json = json!(progress.exercise);
     json["steps"] = rows.iter().map(|row| Value::from_iter(COLUMNS.into_iter().zip(row.clone()))).collect();

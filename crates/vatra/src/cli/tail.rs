@@ -13,12 +13,12 @@ use serde_json::{Value, json};
 use ureq::http::Method;
 
 use super::api::{Api, ApiError, percent_encode, query};
-use super::audience::labelled;
 use super::exit::Exit;
 use super::input;
 use super::print::{self, Printer};
 use super::status::text;
 use super::target::Target;
+use super::tlp::labelled;
 
 /// Maximum size of an event in bytes. A node never sends a larger event.
 const EVENT_BYTES_MAX: u64 = 16 * 1024 * 1024;

@@ -40,6 +40,10 @@ pub(crate) struct AddArgs {
     /// Allow the client to create only records sealed to a subset of these members (comma-separated).
     #[arg(long, value_name = "MEMBER", value_delimiter = ',')]
     may_address: Option<Vec<MemberCode>>,
+    /// Serve exercises instead of real data to the client over TAXII and feeds. Other tokens cannot read exercises
+    /// there.
+    #[arg(long)]
+    exercises: bool,
 }
 
 #[derive(Debug, Args)]
@@ -73,7 +77,7 @@ fn read_tokens(target: &Target) -> anyhow::Result<(Vec<TokenConfig>, TokensFile)
 }
 
 fn add(args: AddArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
-    let AddArgs { name, role, tlp, may_address } = args;
+    let AddArgs { name, role, tlp, may_address, exercises } = args;
     let token = random_token()?;
     let lock = lock_files(target.directory()?)?;
     let (mut tokens, file) = read_tokens(target)?;
@@ -84,13 +88,19 @@ fn add(args: AddArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit
                  `vatra token remove`"
         );
     }
-    let file =
-        file.with(&TokenConfig { name: name.clone(), sha256: Sha256::digest(&token).into(), role, tlp, may_address })?;
+    let file = file.with(&TokenConfig {
+        name: name.clone(),
+        sha256: Sha256::digest(&token).into(),
+        role,
+        tlp,
+        may_address,
+        exercises,
+    })?;
     save(&file, target)?;
     drop(lock);
     // Print the token before the reload, which can fail. The token cannot be recovered later.
     if out.is_json() {
-        out.json(&json!({"name": name, "role": role.as_str(), "tlp": tlp, "token": token}))?;
+        out.json(&json!({"name": name, "role": role.as_str(), "tlp": tlp, "exercises": exercises, "token": token}))?;
     } else {
         out.line(&token)?;
     }
@@ -104,13 +114,14 @@ fn list(target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let files = std::iter::repeat_n(CONFIG_FILE, configured).chain(std::iter::repeat(TOKENS_FILE));
     let tokens = tokens.iter().zip(files);
     if out.is_json() {
-        let row = |(token, file): (&TokenConfig, &str)| json!({"name": token.name, "role": token.role.as_str(), "tlp": token.tlp, "may_address": token.may_address, "file": file});
+        let row = |(token, file): (&TokenConfig, &str)| json!({"name": token.name, "role": token.role.as_str(), "tlp": token.tlp, "may_address": token.may_address, "exercises": token.exercises, "file": file});
         out.json(&tokens.map(row).collect::<Vec<Value>>())?;
     } else {
         let row = |(token, file): (&TokenConfig, &str)| {
-            vec![token.name.clone(), token.role.as_str().to_owned(), token.tlp.to_string(), file.to_owned()]
+            let exercises = if token.exercises { "yes" } else { "no" };
+            [&token.name, token.role.as_str(), token.tlp.as_str(), exercises, file].map(str::to_owned).to_vec()
         };
-        out.table(&["name", "role", "tlp", "file"], tokens.map(row).collect())?;
+        out.table(&["name", "role", "tlp", "exercises", "file"], tokens.map(row).collect())?;
     }
     Ok(Exit::Success)
 }

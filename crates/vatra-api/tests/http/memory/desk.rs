@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use sha2::{Digest as _, Sha256};
 use vatra_api::*;
+use vatra_model::schema::enums::Tlp;
 use vatra_model::view::{Digest, with_field};
 use vatra_model::{Incarnation, NodeKey, WallMs};
 
@@ -53,6 +54,7 @@ pub(super) fn duty(since: Option<WallMs>) -> DutyReport {
     let on_call = OnCall {
         member: member("LT"),
         contact: None,
+        tlp: None,
         name: None,
         person: None,
         phones: Vec::new(),
@@ -61,6 +63,7 @@ pub(super) fn duty(since: Option<WallMs>) -> DutyReport {
         unreachable: true,
     };
     DutyReport {
+        tlp: Tlp::Green,
         at: WallMs(5),
         since: since.unwrap_or(WallMs(1)),
         new: Vec::new(),

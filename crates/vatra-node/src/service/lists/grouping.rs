@@ -94,7 +94,7 @@ fn group_row(
         let Some(View::Alert(alert)) = views.view(snapshot, row.record)? else { continue };
         others.push(json!({
             "id": alert.id, "owner": alert.owner, "status": alert.status, "severity": alert.severity,
-            "title": alert.title, "issued_at": alert.issued_at,
+            "tlp": alert.tlp, "title": alert.title, "issued_at": alert.issued_at,
         }));
     }
     item.view.json = with_field(item.view.json.to_vec(), "same_item", &others).into();

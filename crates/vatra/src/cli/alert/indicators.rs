@@ -2,16 +2,19 @@
 
 use clap::Args;
 use serde_json::{Value, json};
+use vatra_formats::export::tlp_label;
+use vatra_model::schema::enums::Tlp;
 use vatra_model::{RecordId, RecordPrefix};
 
 use crate::cli::api::{Api, next_page, query};
 use crate::cli::exit::{Exit, usage};
 use crate::cli::print::{self, Printer};
 use crate::cli::target::Target;
+use crate::cli::tlp;
 
 /// Number of indicators requested per page.
 const PAGE_ITEMS: usize = 1000;
-/// Indicator fields, in CSV column order.
+/// Indicator fields, in CSV column order. The TLP label follows them in every row.
 const COLUMNS: [&str; 7] = ["iid", "type", "value", "pattern", "valid_from", "valid_until", "to_ids"];
 
 #[derive(Debug, Args)]
@@ -29,13 +32,13 @@ pub(crate) fn run(args: &IndicatorsArgs, target: &Target, out: &mut Printer) -> 
         return Err(usage("--csv cannot be used with --json"));
     }
     let api = target.connect()?;
-    let (items, total, missing) = fetch_all(api.alert_id(args.id)?, &api)?;
+    let Indicators { tlp, items, total, missing } = fetch_all(api.alert_id(args.id)?, &api)?;
     if out.is_json() {
-        out.json(&json!({"items": items, "total": total, "missing": missing}))?;
+        out.json(&json!({"tlp": tlp, "items": items, "total": total, "missing": missing}))?;
     } else if args.csv {
-        let mut text = COLUMNS.join(",") + "\n";
+        let mut text = COLUMNS.join(",") + ",tlp\n";
         for item in &items {
-            text += &(COLUMNS.map(|column| csv_cell(&item[column])).join(",") + "\n");
+            text += &format!("{},{}\n", COLUMNS.map(|column| csv_cell(&item[column])).join(","), tlp_label(tlp));
         }
         out.raw(text.as_bytes())?;
     } else {
@@ -43,6 +46,7 @@ pub(crate) fn run(args: &IndicatorsArgs, target: &Target, out: &mut Printer) -> 
             let value = if item["value"].is_null() { &item["pattern"] } else { &item["value"] };
             vec![plain(&item["iid"]), plain(&item["type"]), plain(value)]
         };
+        out.line(&tlp::heading(tlp))?;
         out.table(&["iid", "type", "value"], items.iter().map(to_row).collect())?;
         print::note(&format!("{} indicators", items.len()));
     }
@@ -53,9 +57,19 @@ pub(crate) fn run(args: &IndicatorsArgs, target: &Target, out: &mut Printer) -> 
     Ok(Exit::Success)
 }
 
-/// Fetches all pages. Returns the indicators, the alert's total, and the number that the node has not yet received.
-fn fetch_all(id: RecordId, api: &Api) -> anyhow::Result<(Vec<Value>, u64, u64)> {
-    let (mut items, mut next) = (Vec::new(), None);
+/// The indicators of one alert.
+struct Indicators {
+    /// Strictest label that the alert had while the pages were read.
+    tlp: Tlp,
+    items: Vec<Value>,
+    total: u64,
+    /// Number of indicators that the node has not yet received.
+    missing: u64,
+}
+
+/// Fetches all pages.
+fn fetch_all(id: RecordId, api: &Api) -> anyhow::Result<Indicators> {
+    let (mut tlp, mut items, mut next) = (Tlp::Clear, Vec::new(), None);
     loop {
         let parameters = [("limit", Some(PAGE_ITEMS.to_string())), ("cursor", next.clone())];
         let mut page = api.get(&format!("/api/v1/alerts/{id}/indicators{}", query(&parameters)))?;
@@ -63,12 +77,13 @@ fn fetch_all(id: RecordId, api: &Api) -> anyhow::Result<(Vec<Value>, u64, u64)> 
             return Err(api.unexpected("list has no `items` field".to_owned()).into());
         };
         items.extend(page_items);
+        tlp = tlp.max(tlp::of(&page));
         // Stop if the cursor does not advance, which would otherwise loop forever.
         let has_advanced = next_page(&page) != next;
         next = next_page(&page);
         if next.is_none() || !has_advanced {
             let number = |field: &str| page.get(field).and_then(Value::as_u64).unwrap_or(0);
-            return Ok((items, number("total"), number("missing")));
+            return Ok(Indicators { tlp, items, total: number("total"), missing: number("missing") });
         }
     }
 }

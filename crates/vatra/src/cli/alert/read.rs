@@ -8,13 +8,13 @@ use vatra_model::{MemberCode, RecordPrefix};
 
 use super::view;
 use crate::cli::api::{Api, next_page, query};
-use crate::cli::audience::labelled;
 use crate::cli::exit::Exit;
 use crate::cli::fields::enum_parser;
 use crate::cli::input;
 use crate::cli::print::{self, Printer};
 use crate::cli::status::{effective_status, text};
 use crate::cli::target::Target;
+use crate::cli::tlp::{self, labelled};
 
 /// Maximum number of alerts per list request.
 const PAGE_ITEMS_MAX: usize = 200;
@@ -179,6 +179,8 @@ pub(crate) fn show(args: &ShowArgs, target: &Target, out: &mut Printer) -> anyho
     if out.is_json() {
         out.json(&response)?;
     } else if args.history {
+        // Labels only rise, so the current label covers the whole history.
+        out.line(&tlp::heading(tlp::of(&api.get(&format!("/api/v1/alerts/{id}"))?)))?;
         out.table(&["time", "member", "section", "change"], history_rows(&response))?;
     } else {
         if view::has_many_indicators(&response) {

@@ -6,6 +6,7 @@ use serde_json::Value;
 
 use crate::cli::print::{self, Printer};
 use crate::cli::status::{effective_status, flat, text};
+use crate::cli::tlp::labelled;
 
 /// Fields printed in the header, in order. Absent fields are skipped.
 const HEADER_FIELDS: [&str; 24] = [
@@ -40,7 +41,7 @@ pub(crate) const INDICATORS_SHOWN: usize = 10;
 
 /// Prints an alert: header, text fields, lists, responses and conflicts.
 pub(crate) fn print(alert: &Value, out: &mut Printer) -> io::Result<()> {
-    let title = print::sanitize(&text(alert, "title"));
+    let title = print::sanitize(&labelled(alert, &text(alert, "title")));
     out.line(&print::severity(&text(alert, "severity"), &title))?;
     if alert.get("cancel_disputed").and_then(Value::as_bool) == Some(true) {
         out.line(&print::health(false, "cancellation disputed: the alert was updated and cancelled concurrently"))?;

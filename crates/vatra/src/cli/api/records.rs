@@ -7,6 +7,7 @@ use vatra_model::{RecordId, RecordPrefix};
 use super::{Api, query};
 use crate::cli::print;
 use crate::cli::status::text;
+use crate::cli::tlp::labelled;
 
 /// Maximum number of candidates listed for an ambiguous prefix.
 const CANDIDATES_MAX: usize = 5;
@@ -49,7 +50,7 @@ impl Api {
 fn format_candidates(records: &[Value]) -> String {
     let line = |record: &Value| {
         let name = ["title", "name"].into_iter().find_map(|field| record[field].as_str()).unwrap_or_default();
-        format!("\n  {}  {}", text(record, "id"), print::truncate(name, TITLE_CHARS_MAX))
+        format!("\n  {}  {}", text(record, "id"), print::truncate(&labelled(record, name), TITLE_CHARS_MAX))
     };
     records.iter().map(line).collect()
 }

@@ -2,6 +2,7 @@
 
 use super::report::{EventTime, Inject, Report};
 use super::script::{ExerciseTime, Stage, codes};
+use crate::cli::tlp::labelled_as;
 
 fn escaped(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
@@ -111,7 +112,8 @@ fn section(number: usize, inject: &Inject) -> String {
         [member.to_string()].into_iter().chain(Stage::ALL.map(cell)).chain([comments]).collect()
     });
     let Inject { member, severity, sent: EventTime { time, .. }, .. } = inject;
-    let (title, body) = (escaped(&inject.title), escaped(inject.body.as_deref().unwrap_or_default()));
+    let (title, body) =
+        (escaped(&labelled_as(inject.tlp, &inject.title)), escaped(inject.body.as_deref().unwrap_or_default()));
     let table = table("", &["Member", "Received", "Seen", "Acknowledged", "Assessed", "Comments"], rows);
     format!(
         "<section id='inject-{number}'><h3>{number}. {title}</h3>\n<small>From {member} at {time}, {severity} (simulated)</small>\

@@ -136,7 +136,7 @@ impl Player<'_> {
             .iter()
             .find(|step| (step.at.0 > now || step.answers.contains_key(&self.me)) && progress.is_pending(step));
         let next = next
-            .map(|step| format!("; {} {}: {}", step.id, progress.state(step), step.alert.title))
+            .map(|step| format!("; {} {}: {}", step.id, progress.state(step), step.labelled_title()))
             .unwrap_or_default();
         self.bar.set_position(script.steps.iter().filter(|step| !progress.is_pending(step)).count() as u64);
         self.bar.set_message(print::sanitize(&(describe_clock(exercise) + &next)));
@@ -149,7 +149,7 @@ impl Player<'_> {
             Err(error) if matches!(error.downcast_ref(), Some(ApiError::Problem(problem)) if problem.status == 409 && matches!(problem.field.as_deref(), Some("exercise" | "external_id"))) => {
                 Ok(())
             }
-            posted => posted.and_then(|_| self.report(state, step, &step.alert.title)),
+            posted => posted.and_then(|_| self.report(state, step, &step.labelled_title())),
         }
     }
 

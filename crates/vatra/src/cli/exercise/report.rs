@@ -21,12 +21,13 @@ use crate::cli::exit::Exit;
 use crate::cli::input;
 use crate::cli::print::{self, Printer};
 use crate::cli::status::{list, text};
+use crate::cli::tlp;
 
 #[derive(Serialize)]
 pub(super) struct Report {
     pub(super) exercise: ExerciseStatus,
     pub(super) title: String,
-    /// Most restrictive TLP label of the exercise's alerts, and at least TLP:GREEN.
+    /// Most restrictive TLP label of the exercise's alerts and of the script's steps, and at least TLP:GREEN.
     pub(super) tlp: Tlp,
     pub(super) made: EventTime,
     pub(super) node: String,
@@ -60,6 +61,7 @@ pub(super) struct Inject {
     pub(super) alert: RecordId,
     pub(super) member: MemberCode,
     pub(super) severity: Severity,
+    pub(super) tlp: Tlp,
     pub(super) title: String,
     pub(super) body: Option<String>,
     pub(super) sent: EventTime,
@@ -180,6 +182,7 @@ impl ExerciseState {
             alert: alert.id,
             member: alert.owner,
             severity: alert.severity,
+            tlp: alert.tlp,
             title: alert.title.clone(),
             body: alert.body.clone(),
             sent,
@@ -217,7 +220,7 @@ fn build_report(api: &Api, progress: &ExerciseState, script: &Script) -> anyhow:
     Ok(Report {
         exercise: progress.exercise.clone(),
         title: script.title.clone(),
-        tlp: progress.alerts.iter().map(|alert| alert.tlp).fold(Tlp::Green, Tlp::max),
+        tlp: script.steps.iter().map(|step| step.alert.tlp).fold(progress.tlp, Tlp::max),
         made: progress.event_time(input::now()),
         node: text(&status, "name"),
         incomplete: responders.iter().copied().filter(|member| !is_caught_up(member)).collect(),
@@ -260,6 +263,7 @@ pub(super) fn run(
             vec![inject.step.clone().unwrap_or_default(), verdict.target.text.clone(), verdict.describe()]
         })
     });
+    out.line(&tlp::heading(report.tlp))?;
     out.line(&format!(
         "{} injects, {} cuts, {} steps not played",
         report.injects.len(),

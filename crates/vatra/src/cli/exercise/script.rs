@@ -166,6 +166,11 @@ pub(super) struct Step {
 }
 
 impl Step {
+    /// Returns the title of the step's alert, with its TLP label if it is restricted.
+    pub(super) fn labelled_title(&self) -> String {
+        crate::cli::tlp::labelled_as(self.alert.tlp, &self.alert.title)
+    }
+
     fn from_inject(
         Inject { id, at, member, targets, answers, mut alert }: Inject,
         exercise: &str,
