@@ -54,6 +54,10 @@ pub struct SinkConfig {
     /// Recipient addresses for e-mail.
     #[serde(default)]
     pub to: Vec<String>,
+    /// Whether the sink receives the audit log of every node of the site instead of records. Requires `tlp` to be
+    /// `red`, because the log names records of every label. Not supported for e-mail.
+    #[serde(default)]
+    pub audit: bool,
 }
 
 impl fmt::Debug for SinkConfig {
@@ -87,6 +91,13 @@ impl SinkConfig {
         ];
         if let Some((field, _)) = given.into_iter().find(|(field, is_given)| *is_given && !fields.contains(field)) {
             return Err(DraftError::new(field, "is not supported by this kind of sink", "remove it"));
+        }
+        if self.audit && self.kind == SinkKind::Email {
+            return Err(DraftError::new("audit", "is not supported for e-mail", "use a webhook, syslog or NATS"));
+        }
+        if self.audit && self.tlp != Tlp::Red {
+            let problem = "must be red for an audit sink, because the audit log names records of every label";
+            return Err(DraftError::new("tlp", problem, "set it to red"));
         }
         let url = Url::parse(&self.url).ok().filter(|url| url.has_host() && schemes.contains(&url.scheme()));
         let url = url.ok_or_else(|| {

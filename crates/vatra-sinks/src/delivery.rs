@@ -1,5 +1,7 @@
 //! The at-least-once delivery loop: retries with exponential backoff, dead letters and redelivery.
 
+mod audit;
+
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;

@@ -14,6 +14,8 @@
 //! 3. Call [`Sink::deliver`] with a subscription. It runs until it is dropped or returns a [`SinkStopReason`].
 //! 4. Watch the [`Progress`] channel. Save its position and [`Report`] to resume after a restart.
 //!
+//! A sink with [`SinkConfig::audit`] has no subscription. The caller passes it lines with [`Sink::send_audit_lines`].
+//!
 //! # Example
 //!
 //! ```

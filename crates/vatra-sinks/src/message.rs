@@ -1,5 +1,6 @@
 //! Conversion of stream events into the CloudEvents that sinks send.
 
+use std::ops::Deref;
 use std::sync::Arc;
 
 use serde_json::{Value, json};
@@ -13,8 +14,7 @@ const THIN_FIELDS: [&str; 10] =
 pub(crate) struct Message {
     pub(crate) record: RecordId,
     pub(crate) encoded: Arc<EncodedEvent>,
-    /// The event in CloudEvents JSON format.
-    pub(crate) event: Value,
+    envelope: Envelope,
     /// Whether a person should be notified, because the record is new, has become more severe, or has ended.
     pub(crate) is_notable: bool,
 }
@@ -43,10 +43,26 @@ impl Message {
             encoded: encoded.clone(),
             record: event["subject"].as_str()?.parse().ok()?,
             is_notable: !is_edit || encoded.is_significant(),
-            event,
+            envelope: Envelope { event },
         })
     }
+}
 
+impl Deref for Message {
+    type Target = Envelope;
+
+    fn deref(&self) -> &Envelope {
+        &self.envelope
+    }
+}
+
+/// The part of a message that a transport sends.
+pub(crate) struct Envelope {
+    /// The event in CloudEvents JSON format.
+    pub(crate) event: Value,
+}
+
+impl Envelope {
     pub(crate) fn attribute(&self, name: &str) -> &str {
         self.event[name].as_str().unwrap_or_default()
     }

@@ -6,7 +6,7 @@ use vatra_model::draft::DraftError;
 
 use crate::config::SinkConfig;
 use crate::connect::Endpoint;
-use crate::message::{Message, SendError};
+use crate::message::{Envelope, SendError};
 
 /// JetStream error code for a message that exceeds the stream's size limit.
 const TOO_LARGE: u64 = 10_054;
@@ -48,7 +48,7 @@ impl Nats {
         }
     }
 
-    pub(crate) async fn send(&mut self, message: &Message) -> Result<(), SendError> {
+    pub(crate) async fn send(&mut self, message: &Envelope) -> Result<(), SendError> {
         let client = match self.client.take() {
             Some(client) => client,
             None => self.options().connect(self.endpoint.url.as_str()).await?,

@@ -5,18 +5,23 @@
 //! side.
 
 use std::io::ErrorKind;
+use std::ops::Deref;
 
 use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::connect::Endpoint;
-use crate::message::{Message, SendError};
+use crate::message::{Envelope, SendError};
 
 const PORT: u16 = 6514;
 /// The `local0` facility.
 const FACILITY: u8 = 16;
 
-pub(crate) async fn send(endpoint: &Endpoint, node: &str, messages: &[Message]) -> Result<(), SendError> {
+pub(crate) async fn send(
+    endpoint: &Endpoint,
+    node: &str,
+    messages: &[impl Deref<Target = Envelope>],
+) -> Result<(), SendError> {
     let frames: String = messages.iter().map(|message| frame(node, message)).collect();
     let mut stream = endpoint.connect(PORT, true).await?;
     stream.write_all(frames.as_bytes()).await?;
@@ -31,7 +36,7 @@ pub(crate) async fn send(endpoint: &Endpoint, node: &str, messages: &[Message]) 
     }
 }
 
-fn frame(node: &str, message: &Message) -> String {
+fn frame(node: &str, message: &Envelope) -> String {
     // Never use severity 0 (emergency), which syslog daemons broadcast to every terminal.
     let severity =
         match message.field("severity").filter(|_| message.field("status") == Some("active") && !message.is_exercise())

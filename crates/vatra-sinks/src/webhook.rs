@@ -15,7 +15,7 @@ use vatra_model::draft::DraftError;
 use crate::config::{SinkConfig, host};
 use crate::connect::{Endpoint, is_public};
 use crate::delivery::now;
-use crate::message::{Message, SendError};
+use crate::message::{Envelope, SendError};
 
 /// Maximum size of a response body that is drained so that the connection can be reused.
 const RESPONSE_BYTES_MAX: usize = 64 * 1024;
@@ -71,7 +71,7 @@ impl Webhook {
         Ok(Webhook { endpoint, keys, allow_private: config.allow_private, binary: config.binary, connection: None })
     }
 
-    pub(crate) async fn send(&mut self, message: &Message) -> Result<(), SendError> {
+    pub(crate) async fn send(&mut self, message: &Envelope) -> Result<(), SendError> {
         // The receiver may have closed the idle connection, so fall back to a new one on any error.
         let reused = match self.connection.take() {
             Some(connection) => self.post(connection, message).await.ok(),
@@ -99,7 +99,7 @@ impl Webhook {
     async fn post(
         &mut self,
         mut connection: SendRequest<Full<Bytes>>,
-        message: &Message,
+        message: &Envelope,
     ) -> Result<StatusCode, SendError> {
         let request = self.request(message)?;
         connection.ready().await?;
@@ -110,7 +110,7 @@ impl Webhook {
         Ok(head.status)
     }
 
-    fn request(&self, message: &Message) -> hyper::http::Result<Request<Full<Bytes>>> {
+    fn request(&self, message: &Envelope) -> hyper::http::Result<Request<Full<Bytes>>> {
         let url = &self.endpoint.url;
         let (body, media_type) = match self.binary {
             true => (message.event["data"].to_string(), "application/json"),
