@@ -129,6 +129,23 @@ def syslog():
     assert head == ["crit", "ua-1", "alert.created"] and json.loads(event)["data"]["title"] == "Мережа"
     assert event.startswith('{"dataclassification":"TLP:GREEN",'), event
 
+    # The audit log is forwarded from its first line, also across an outage, and the receiver's copy can be verified.
+    add("syslog", "siem", f"tls://localhost:{port}", "--client-cert", "both.pem", "--audit")
+    red = publish("MARKER", tlp="red", audience=["LT"])
+    call("GET", f"/alerts/{red}")
+    wait_for_failure("siem")
+
+    def forwarded():
+        fields = [line.split(" ", 3) for line in log.read_text().split("\n")[:-1]]
+        return [json.loads(event)["data"] for *head, event in fields if head == ["info", "ua-1", "audit.logged"]]
+
+    with running(*rsyslog):
+        read = until("the read", lambda: [line for line in forwarded() if (line["act"], line["subjects"]) == ("readAlert", [red])])
+    copy = {line["hash"]: json.dumps(line) + "\n" for line in forwarded()}
+    pathlib.Path("copy.jsonl").write_text("".join(copy.values()))
+    vatra("audit", "verify", "copy.jsonl", "--head", read[0]["hash"])
+    assert "MARKER" not in log.read_text() and "(audit log)" in vatra("sink", "list")
+
 
 async def jetstream():
     port = free_port()
@@ -142,6 +159,10 @@ async def jetstream():
         await broker.jetstream().add_stream(name="alerts", subjects=["cert.alert.*"])
         stream = await broker.jetstream().subscribe("cert.alert.created")
         assert [json.loads((await stream.next_msg(45)).data)["subject"] for _ in alerts] == alerts
+        await broker.jetstream().add_stream(name="audit", subjects=["cert.audit.*"])
+        add("nats", "siem", f"tls://localhost:{port}", "--subject", "cert", "--audit", secrets=["desk:word"])
+        stream = await broker.jetstream().subscribe("cert.audit.logged")
+        assert [json.loads((await stream.next_msg(45)).data)["data"]["n"] for _ in range(5)] == [1, 2, 3, 4, 5]
         await broker.close()
 
 

@@ -1,5 +1,6 @@
 //! Process tests: real nodes run as separate processes and are subjected to user actions and faults.
 
+mod audit;
 mod automerge_boundary;
 mod bad_input;
 mod chaos;

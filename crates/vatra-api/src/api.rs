@@ -14,6 +14,7 @@ use axum::Router;
 use axum::body::{Body, HttpBody as _};
 use axum::extract::rejection::RawPathParamsRejection;
 use axum::extract::{RawPathParams, Request, State};
+use axum::http::header::AUTHORIZATION;
 use axum::http::{HeaderMap, Method, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodFilter, MethodRouter, any, on};
@@ -26,7 +27,7 @@ use tokio::sync::Semaphore;
 use vatra_model::schema::enums::Tlp;
 use vatra_stream::Hub;
 
-use crate::audit::AuditGuard;
+use crate::audit::{AuditGuard, audit_failed_authentication, with_source};
 use crate::auth::{Authenticator, Caller, Rate, Role, Token};
 use crate::cors::AllowedOrigins;
 use crate::health::ReadinessCache;
@@ -293,16 +294,19 @@ impl<S: Service> Api<S> {
         let shared = Arc::clone(&self.shared);
         let connection: Option<Connection> = request.extensions().get().cloned();
         let is_encrypted = connection.as_ref().is_some_and(Connection::is_encrypted);
-        shared.origins.check(request.headers(), is_encrypted)?;
+        let source = connection.as_ref().map(Connection::source);
+        shared.origins.check(request.headers(), is_encrypted).inspect_err(|_| {
+            audit_failed_authentication(&shared.service, source, route.operation, "origin not allowed");
+        })?;
         let caller = match route.access {
             Access::Open => Caller::new("", Role::Subscriber, Tlp::Clear),
-            Access::Role(_) => shared.authenticate_client(request.headers(), connection).await?,
+            Access::Role(_) => shared.authenticate_client(route, request.headers(), connection).await?,
         };
         let params = params.map_err(|_| Problem::bad_request("request path is not valid UTF-8"))?;
         let params = params.iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
-        let call = Call { api: self, caller, params, request, body: None };
-        let audit = AuditGuard::begin(&shared.service, route, call.request.method(), &call.caller, &call.params);
-        let mut result = Api::execute(&shared, route, call).await;
+        let call = Call { api: self, caller: caller.connected_from(source), params, request, body: None };
+        let audit = AuditGuard::begin(&shared, route, &call);
+        let mut result = with_source(source, Api::execute(&shared, route, call)).await;
         audit.end(&mut result).await;
         result
     }
@@ -342,12 +346,13 @@ impl<S: Service> Api<S> {
     }
 }
 
-impl<S> ApiState<S> {
+impl<S: Service> ApiState<S> {
     /// Authenticates a request and counts its connection against the client's share.
     ///
     /// Failed attempts are delayed to slow down token guessing.
     async fn authenticate_client(
         &self,
+        route: &Route,
         headers: &HeaderMap,
         connection: Option<Connection>,
     ) -> Result<Caller, Problem> {
@@ -356,6 +361,10 @@ impl<S> ApiState<S> {
             Err(problem) => {
                 self.metrics.auth_rejections.inc();
                 if problem.status() == StatusCode::UNAUTHORIZED {
+                    // Log before the delay, because a client that disconnects cancels this future.
+                    let reason = if headers.contains_key(AUTHORIZATION) { "invalid token" } else { "no token" };
+                    let source = connection.as_ref().map(Connection::source);
+                    audit_failed_authentication(&self.service, source, route.operation, reason);
                     tokio::time::sleep(self.authenticator.throttle_failure()).await;
                 }
                 return Err(problem);

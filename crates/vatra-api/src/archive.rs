@@ -74,6 +74,13 @@ pub struct ExportedRecord {
 }
 
 impl ExportedRecord {
+    /// Returns the id and label of the record that was read for `entry`. A tombstone has the label of the record that
+    /// it replaces.
+    pub(crate) fn id_and_label(&self, entry: &ArchiveEntry) -> (RecordId, Tlp) {
+        let label = self.view.as_alert().map(|alert| alert.tlp).or(self.view.as_contact().map(|contact| contact.tlp));
+        (entry.record, entry.summary.tlp.max(label.unwrap_or(Tlp::Clear)))
+    }
+
     pub(crate) fn alert<'a>(&'a self, publisher: &'a Publisher) -> Option<Publication<'a>> {
         Some(Publication { alert: self.view.as_alert()?, history: &self.history, publisher })
     }

@@ -4,6 +4,7 @@
 
 use std::fmt;
 use std::future::pending;
+use std::net::IpAddr;
 use std::str::FromStr;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::{Duration, Instant};
@@ -103,19 +104,36 @@ pub struct Caller {
     exercises: bool,
     /// Channel that closes when the token is removed or changed.
     token: Option<watch::Receiver<()>>,
+    source: Option<IpAddr>,
 }
 
 impl Caller {
     /// Creates an identity that is not tied to a token, for tests and unauthenticated routes.
     #[must_use]
     pub fn new(name: &str, role: Role, clearance: Tlp) -> Caller {
-        Caller { name: name.into(), role, clearance, may_address: None, exercises: false, token: None }
+        Caller { name: name.into(), role, clearance, may_address: None, exercises: false, token: None, source: None }
     }
 
     /// Returns the token's configured name.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
+    }
+
+    /// Returns the client's name as an actor in the audit log.
+    #[must_use]
+    pub fn actor(&self) -> String {
+        if self.name.is_empty() { crate::ANONYMOUS.to_owned() } else { format!("token {}", self.name) }
+    }
+
+    /// Returns the address from which the client connected, or `None` outside a request.
+    #[must_use]
+    pub fn source(&self) -> Option<IpAddr> {
+        self.source
+    }
+
+    pub(crate) fn connected_from(self, source: Option<IpAddr>) -> Caller {
+        Caller { source, ..self }
     }
 
     pub(crate) fn check_role(&self, required: Role) -> Result<(), Problem> {

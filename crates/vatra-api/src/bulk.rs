@@ -28,6 +28,7 @@ use self::lines::{Line, LineSplitter};
 use self::results::{ResultSender, result_queue};
 use crate::alerts::idempotency_key;
 use crate::api::{Api, Call};
+use crate::audit::{audit_action, with_source};
 use crate::auth::Caller;
 use crate::body::{check_content_encoding, check_content_length, check_content_type, exceeds_depth};
 use crate::limits::{
@@ -281,7 +282,7 @@ async fn publish<S: Service>(
     let service = &api.shared.service;
     let receipts = match alerts.is_empty() {
         true => Vec::new(),
-        false => service.create_alerts(caller, alerts).await,
+        false => with_source(caller.source(), service.create_alerts(caller, alerts)).await,
     };
     let mut receipts = receipts.into_iter();
     let mut text = Vec::with_capacity(outcomes.len() * 80);
@@ -301,6 +302,9 @@ async fn publish<S: Service>(
             }
             Err(problem) => {
                 metrics.bulk_lines_rejected.inc();
+                if problem.status() == StatusCode::FORBIDDEN {
+                    audit_action(service, caller, crate::Operation::CreateAlerts, "forbidden", Vec::new());
+                }
                 BulkLine::rejected(number, &problem).write(&mut text);
             }
         }

@@ -20,6 +20,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use vatra_model::{MemberCode, NodeKey, WallMs};
 
 use crate::api::{Api, Call};
+use crate::audit::with_audit_detail;
 use crate::auth::Caller;
 use crate::body::{check_content_encoding, check_content_length, check_content_type};
 use crate::error::{ServiceError, ServiceErrorKind};
@@ -189,7 +190,10 @@ pub(crate) async fn export<S: Service>(mut call: Call<S>) -> Result<Response, Pr
     });
     let mut response = response_with_type(Body::from_stream(chunks), BUNDLE_TYPE);
     response.headers_mut().insert(HeaderName::from_static(ENTRIES_HEADER), download.entries_max.into());
-    Ok(response)
+    Ok(match receiver {
+        Some(member) => with_audit_detail(response, format!("for {member}")),
+        None => response,
+    })
 }
 
 pub(crate) async fn import<S: Service>(mut call: Call<S>) -> Result<Response, Problem> {

@@ -10,6 +10,7 @@ use vatra_model::{RecordId, WallMs};
 
 use crate::alerts::check_readable;
 use crate::api::{Call, to_json_response};
+use crate::audit::audit_reads_by_id;
 use crate::problem::Problem;
 use crate::service::Service;
 
@@ -78,7 +79,9 @@ pub(crate) struct ClaimReleaseResult {
 
 pub(crate) async fn list<S: Service>(call: Call<S>) -> Result<Response, Problem> {
     call.no_parameters()?;
-    Ok(to_json_response(StatusCode::OK, &Claims { items: call.service().claims(call.caller.clearance()) }))
+    let items = call.service().claims(call.caller.clearance());
+    audit_reads_by_id(call.service(), &call.caller, "listClaims", items.iter().map(|item| item.alert));
+    Ok(to_json_response(StatusCode::OK, &Claims { items }))
 }
 
 pub(crate) async fn claim<S: Service>(mut call: Call<S>) -> Result<Response, Problem> {

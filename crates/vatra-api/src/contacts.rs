@@ -61,7 +61,8 @@ pub(crate) async fn roster<S: Service>(call: Call<S>) -> Result<Response, Proble
     let heard_at = json!(roster.heard_at);
     let start = format!("{{\"member\":\"{member}\",\"heard_at\":{heard_at},");
     let more = pages::more_records((&call.api, &call.caller), RecordKind::Contact, query.clone());
-    pages::page_response((&call.api, &call.caller), &start, query.limit, pages::to_chunk(roster.page), more)
+    let first = pages::to_chunk(call.service(), &call.caller, "readRoster", roster.page);
+    pages::page_response((&call.api, &call.caller), &start, query.limit, first, more)
 }
 
 impl<S: Service> Call<S> {

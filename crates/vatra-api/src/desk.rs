@@ -12,6 +12,7 @@ use vatra_model::schema::enums::{Assessment, Severity, Tlp};
 use vatra_model::{Audience, MemberCode, NodeKey, RecordId, WallMs};
 
 use crate::api::{Api, Call, to_json_response};
+use crate::audit::audit_reads_by_id;
 use crate::auth::Caller;
 use crate::claims::Claim;
 use crate::pages::{self, Chunk, ReadChunk};
@@ -268,7 +269,7 @@ pub(crate) async fn board<S: Service>(call: Call<S>) -> Result<Response, Problem
 
 async fn read_board<S: Service>(api: &Api<S>, caller: &Caller, query: ListQuery) -> Result<Chunk, Problem> {
     let _slot = query.filter.needs_view().then(|| api.shared.pools.searches.acquire(caller, 1)).transpose()?;
-    Ok(pages::to_chunk(api.shared.service.board(query).await?))
+    Ok(pages::to_chunk(&api.shared.service, caller, "readBoard", api.shared.service.board(query).await?))
 }
 
 pub(crate) async fn duty<S: Service>(call: Call<S>) -> Result<Response, Problem> {
@@ -282,5 +283,10 @@ pub(crate) async fn duty<S: Service>(call: Call<S>) -> Result<Response, Problem>
     let since = since.map(time).transpose()?;
     // The report reads as many alerts as a search, so it takes a search slot.
     let _slot = call.api.shared.pools.searches.acquire(&call.caller, 1)?;
-    Ok(to_json_response(StatusCode::OK, &call.service().duty(&call.caller, since).await?))
+    let report = call.service().duty(&call.caller, since).await?;
+    let alerts = [&report.new, &report.not_reached, &report.unanswered, &report.changed_since_answer];
+    let contacts = report.on_call.iter().filter_map(|on_call| on_call.contact);
+    let records = alerts.into_iter().flatten().map(|alert| alert.id).chain(contacts);
+    audit_reads_by_id(call.service(), &call.caller, "readDuty", records);
+    Ok(to_json_response(StatusCode::OK, &report))
 }

@@ -21,7 +21,7 @@ use vatra_model::view::AlertView;
 use vatra_model::{Audience, MemberCode, RecordId, WallMs};
 
 use crate::api::{Call, to_json_response};
-use crate::audit::with_audit_detail;
+use crate::audit::{audit_reads_by_id, with_audit_detail};
 use crate::problem::Problem;
 use crate::{IfMatch, NewAlert, OnExisting, Service, ServiceError, ServiceErrorKind};
 
@@ -186,7 +186,9 @@ pub(crate) struct Exercises {
 pub(crate) async fn list<S: Service>(call: Call<S>) -> Result<Response, Problem> {
     call.no_parameters()?;
     let _slot = call.api.shared.pools.searches.acquire(&call.caller, 1)?;
-    Ok(to_json_response(StatusCode::OK, &Exercises { items: call.service().exercises(call.caller.clearance()).await? }))
+    let items = call.service().exercises(call.caller.clearance()).await?;
+    audit_reads_by_id(call.service(), &call.caller, "listExercises", items.iter().map(|item| item.announcement));
+    Ok(to_json_response(StatusCode::OK, &Exercises { items }))
 }
 
 pub(crate) async fn start<S: Service>(mut call: Call<S>) -> Result<Response, Problem> {

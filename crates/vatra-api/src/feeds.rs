@@ -15,6 +15,7 @@ use vatra_model::{MemberCode, RecordId, RecordKind, WallMs};
 
 use crate::api::Call;
 use crate::archive::{ArchiveEntry, ArchiveQuery, ExportedRecord, blocking};
+use crate::audit::audit_reads;
 use crate::{Problem, Service};
 
 /// Maximum number of entries per page of the CAP Atom feed.
@@ -66,6 +67,21 @@ impl FeedFile {
             FeedFile::CapMessage(_) => "application/cap+xml",
             FeedFile::CsafIndex => "text/plain",
             FeedFile::Roster(_) => "text/vcard; charset=utf-8",
+        }
+    }
+
+    /// Returns the action under which reads of this file appear in the audit log.
+    fn action(self) -> &'static str {
+        match self {
+            FeedFile::MispManifest => "readMispManifest",
+            FeedFile::MispHashes => "readMispHashes",
+            FeedFile::MispEvent(_) => "readMispEvent",
+            FeedFile::CapFeed(_) => "readCapFeed",
+            FeedFile::CapMessage(_) => "readCapMessage",
+            FeedFile::CsafIndex => "readCsafIndex",
+            FeedFile::CsafChanges => "readCsafChanges",
+            FeedFile::CsafDocument(_) => "readCsafDocument",
+            FeedFile::Roster(_) => "readRosterFeed",
         }
     }
 
@@ -172,19 +188,22 @@ pub(crate) async fn serve<S: Service>(call: Call<S>) -> Result<Response, Problem
         return Ok((StatusCode::NOT_MODIFIED, headers).into_response());
     }
 
-    let shared_publisher = publisher.clone();
+    let (shared_publisher, api, caller) = (publisher.clone(), call.api.clone(), call.caller.clone());
     let read = move |records: Vec<ArchiveEntry>| {
-        let publisher = shared_publisher.clone();
+        let (publisher, api, caller) = (shared_publisher.clone(), api.clone(), caller.clone());
         blocking(archive.clone(), move |archive| {
-            let piece = |entry| {
-                Ok(archive
-                    .read(entry, clearance)?
-                    // A record whose label was raised after the selection appears at the next poll.
-                    .filter(|published| published.view.summary().tlp <= tlp)
-                    .and_then(|published| file.chunk(&published, &publisher, base_path))
-                    .unwrap_or_default())
-            };
-            records.iter().map(piece).collect::<Result<String, Problem>>()
+            let (mut text, mut sources) = (String::new(), Vec::new());
+            for entry in &records {
+                // A record whose label was raised after the selection appears at the next poll.
+                let record = archive.read(entry, clearance)?.filter(|record| record.view.summary().tlp <= tlp);
+                let Some(record) = record else { continue };
+                if let Some(piece) = file.chunk(&record, &publisher, base_path).filter(|piece| !piece.is_empty()) {
+                    text.push_str(&piece);
+                    sources.extend(Some(record.id_and_label(entry)).filter(|(_, label)| *label <= clearance));
+                }
+            }
+            audit_reads(&api.shared.service, &caller, file.action(), sources);
+            Ok(text)
         })
     };
     let body: Body = match file {

@@ -3,6 +3,7 @@
 mod storage;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::SystemTime;
 
 use axum::http::StatusCode;
@@ -23,7 +24,9 @@ use vatra_stream::Filter;
 pub(crate) use self::storage::InboxStorage;
 use crate::api::{Call, to_json_response};
 use crate::archive::blocking;
+use crate::audit::{audit_action, is_restricted};
 use crate::limits::PAGE_ITEMS_MAX;
+use crate::routes::Operation;
 use crate::{
     Api, Caller, CloseAction, IfMatch, ListQuery, NewAlert, OnExisting, Problem, Service, ServiceError,
     ServiceErrorKind,
@@ -228,7 +231,25 @@ async fn readable_submissions<S>(api: &Api<S>, caller: &Caller) -> Result<Vec<Su
 
 pub(crate) async fn list<S: Service>(call: Call<S>) -> Result<Response, Problem> {
     call.no_parameters()?;
-    Ok(to_json_response(StatusCode::OK, &Submissions { items: readable_submissions(&call.api, &call.caller).await? }))
+    let items = readable_submissions(&call.api, &call.caller).await?;
+    audit_submissions(&call, Operation::ListSubmissions, &items);
+    Ok(to_json_response(StatusCode::OK, &Submissions { items }))
+}
+
+/// Audits the restricted submissions that a response discloses. A decided submission no longer has a title or drafts.
+fn audit_submissions<S: Service>(call: &Call<S>, operation: Operation, submissions: &[Submission]) {
+    let restricted =
+        submissions.iter().filter(|item| is_restricted(item.tlp) && item.state == SubmissionState::Pending);
+    let ids = Vec::from_iter(restricted.map(|item| item.id.clone()));
+    if !ids.is_empty() {
+        audit_action(call.service(), &call.caller, operation, "done", ids);
+    }
+}
+
+/// Returns the label of a submission, or `None` if it does not exist or the inbox cannot be read.
+pub(crate) async fn label_of(storage: &Arc<InboxStorage>, id: &str) -> Option<Tlp> {
+    let all = blocking(storage.clone(), InboxStorage::list).await.ok()?;
+    all.iter().find(|submission| submission.id == id).map(|submission| submission.tlp)
 }
 
 /// Returns the submission named in the path. Fails with 409 if it has already been released or rejected.
@@ -253,6 +274,7 @@ async fn pending_submission<S: Service>(call: &mut Call<S>) -> Result<Submission
 
 pub(crate) async fn read<S: Service>(mut call: Call<S>) -> Result<Response, Problem> {
     let submission = pending_submission(&mut call).await?;
+    audit_submissions(&call, Operation::ReadSubmission, std::slice::from_ref(&submission));
     let parsed =
         blocking(call.api.shared.inbox.clone(), move |storage| parse_drafts(&storage.read(&submission, "envelope")?))
             .await?;

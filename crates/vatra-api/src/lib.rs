@@ -108,7 +108,7 @@ mod problem;
 pub use api::{Api, ApiConfig};
 pub use archive::{Archive, ArchiveEntry, ArchiveQuery, ExportedRecord};
 pub use audiences::{AudienceStatus, Preview, PreviewReader, ReaddressRequest, ReaddressResult};
-pub use audit::AuditEvent;
+pub use audit::{ANONYMOUS, AuditClass, AuditEvent, Auditing, is_restricted, request_source};
 pub use auth::{Caller, Role, Token};
 pub use bundles::{
     BundleChunk, BundleCreator, BundleDownload, BundleImportProgress, BundleImportResult, BundleProgressSender,

@@ -15,8 +15,10 @@ use subtle::ConstantTimeEq;
 use vatra_model::draft::json;
 
 use crate::api::{Call, to_json_response};
+use crate::audit::audit_failed_authentication;
 use crate::auth::bearer;
 use crate::problem::Problem;
+use crate::routes::Operation;
 use crate::service::Service;
 
 /// Lifetime of a login code.
@@ -99,6 +101,7 @@ pub(crate) async fn exchange_code<S: Service>(mut call: Call<S>) -> Result<Respo
     let LoginBody { code } = json::parse(&call.json_body().await?, &[])?;
     let token = call.api.shared.logins.redeem(&code, Instant::now());
     let Some(token) = token.and_then(|token| String::from_utf8(token.to_vec()).ok()) else {
+        audit_failed_authentication(call.service(), call.caller.source(), Operation::Login, "invalid login code");
         // Throttle like a failed token authentication, to limit guessing.
         tokio::time::sleep(call.api.shared.authenticator.throttle_failure()).await;
         return Err(Problem::unauthorized("login code is unknown, already used or expired"));

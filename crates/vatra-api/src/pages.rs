@@ -15,6 +15,7 @@ use serde_json::Value;
 use vatra_model::{Position, RecordKind};
 
 use crate::api::{Api, json_response};
+use crate::audit::audit_reads;
 use crate::auth::Caller;
 use crate::limits::{PAGE_BYTES_MAX, PAGE_CHUNK_BYTES};
 use crate::parameters::page_cursor;
@@ -169,11 +170,13 @@ async fn read_records<S: Service>(
     let _slot = is_search.then(|| api.shared.pools.searches.acquire(caller, 1)).transpose()?;
     let service = &api.shared.service;
     let page = if kind == RecordKind::Contact { service.contacts(query).await? } else { service.alerts(query).await? };
-    Ok(to_chunk(page))
+    Ok(to_chunk(service, caller, if kind == RecordKind::Contact { "listContacts" } else { "listAlerts" }, page))
 }
 
-/// Converts a page of views into a chunk without copying their JSON.
-pub(crate) fn to_chunk(page: Page<ViewJson>) -> Chunk {
+/// Converts a page of views into a chunk without copying their JSON, and audits them as read through `action`.
+pub(crate) fn to_chunk(service: &impl Service, caller: &Caller, action: &'static str, page: Page<ViewJson>) -> Chunk {
+    let grouped = page.items.iter().flat_map(|view| view.same_item.iter().copied());
+    audit_reads(service, caller, action, page.items.iter().map(|view| (view.id, view.summary.tlp)).chain(grouped));
     let items = page.items.into_iter().map(|view| Bytes::from_owner(view.json)).collect();
     Page { items, next: page.next, total: page.total }
 }

@@ -30,6 +30,8 @@ pub(crate) async fn snapshot<S: Service>(mut call: Call<S>) -> Result<Response, 
     call.no_parameters()?;
     call.receive_body().await?;
     call.require_empty_body().await?;
+    // Log first, because the snapshot is written even if the client disconnects.
+    call.service().audit_snapshot(&call.caller);
     call.service().write_snapshot().await?;
     Ok(to_json_response(StatusCode::OK, &serde_json::json!({})))
 }

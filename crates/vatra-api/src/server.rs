@@ -94,11 +94,11 @@ pub async fn serve<S: Service>(
     let mut connections = JoinSet::new();
     let mut stop = pin!(stop);
     loop {
-        let stream = tokio::select! {
+        let (stream, from) = tokio::select! {
             () = &mut stop => break,
             Some(_ended) = connections.join_next() => continue,
             accepted = listener.accept() => match accepted {
-                Ok((stream, _from)) => stream,
+                Ok(accepted) => accepted,
                 Err(error) => {
                     tracing::warn!(%error, "failed to accept API connection");
                     tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
@@ -109,7 +109,7 @@ pub async fn serve<S: Service>(
         let metrics = api.shared.metrics.clone();
         // Disable Nagle's algorithm: responses are small and latency matters.
         let _best_effort = stream.set_nodelay(true);
-        let (connection, has_evicted) = unauthenticated.register(tls.is_some());
+        let (connection, has_evicted) = unauthenticated.register(from.ip().to_canonical(), tls.is_some());
         if has_evicted {
             metrics.connections_evicted.inc();
         }

@@ -26,7 +26,7 @@ use crate::logs::{LogHead, LogsQuery};
 use crate::members::Reach;
 use crate::reload::ReloadResult;
 use crate::status::Status;
-use crate::{Archive, AuditEvent, Erasure, ExerciseStatus, Subscriptions};
+use crate::{Archive, AuditEvent, Auditing, Erasure, ExerciseStatus, Subscriptions};
 
 /// Maximum length of an idempotency key, in bytes.
 pub const IDEMPOTENCY_KEY_BYTES_MAX: usize = 255;
@@ -55,7 +55,7 @@ pub trait Administration {
 }
 
 /// The operations that a node provides to the API. Writes return once they are durable.
-pub trait Service: Subscriptions + Administration + Send + Sync + 'static {
+pub trait Service: Subscriptions + Administration + Auditing + Send + Sync + 'static {
     /// Creates an alert. [`NewAlert::on_existing`] applies if its external id or nonce already exists.
     fn create_alert(
         &self,
@@ -353,6 +353,10 @@ pub enum CloseAction {
 /// A serialised record view with the metadata needed for access control.
 #[derive(Clone, Debug)]
 pub struct ViewJson {
+    /// Record id.
+    pub id: RecordId,
+    /// Ids and labels of the other alerts that `json` lists under `same_item`.
+    pub same_item: Vec<(RecordId, Tlp)>,
     /// Summary of the view, including its TLP label.
     pub summary: Summary,
     /// Canonical JSON of the view.

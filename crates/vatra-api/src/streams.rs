@@ -6,9 +6,12 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue};
 use axum::response::Response;
 use bytes::{Bytes, BytesMut};
 use futures::{FutureExt, StreamExt, stream};
+use vatra_model::RecordId;
+use vatra_model::schema::enums::Tlp;
 use vatra_stream::{EncodedEvent, FILTER_KEYS, ResumePoint, Start, StreamError, Subscription};
 
 use crate::api::Call;
+use crate::audit::audit_reads;
 use crate::limits::STREAM_CHUNK_BYTES;
 use crate::parameters::Parameters;
 use crate::problem::Problem;
@@ -50,11 +53,14 @@ pub(crate) async fn follow<S: Service>(call: Call<S>, framing: Framing) -> Resul
     };
     let subscription = if is_grouped { subscription.once_per_item() } else { subscription };
     let subscription = if wants_status { subscription.with_node_changes() } else { subscription };
-    let writer = EventWriter { subscription, framing, needs_retry_field: framing == Framing::Sse };
-    let chunks = stream::unfold(writer, async |mut writer| {
-        let chunk = writer.next_chunk().await?;
-        Some((Ok::<_, std::convert::Infallible>(chunk), writer))
-    });
+    let writer = EventWriter { subscription, framing, needs_retry_field: framing == Framing::Sse, records: Vec::new() };
+    let action = if framing == Framing::Sse { "followStream" } else { "followStreamLines" };
+    let chunks =
+        stream::unfold((writer, call.api.clone(), call.caller.clone()), move |(mut writer, api, caller)| async move {
+            let chunk = writer.next_chunk().await?;
+            audit_reads(&api.shared.service, &caller, action, writer.records.drain(..));
+            Some((Ok::<_, std::convert::Infallible>(chunk), (writer, api, caller)))
+        });
     let mut response =
         Response::new(Body::from_stream(chunks.take_until(changed).take_until(call.caller.clone().revoked())));
     let content_type = match framing {
@@ -101,6 +107,8 @@ struct EventWriter {
     subscription: Subscription,
     framing: Framing,
     needs_retry_field: bool,
+    /// Ids and labels of the records in the chunks that have not been audited yet.
+    records: Vec<(RecordId, Tlp)>,
 }
 
 impl EventWriter {
@@ -128,7 +136,8 @@ impl EventWriter {
         Some(self.frame(item.encoded()))
     }
 
-    fn frame(&self, event: &EncodedEvent) -> Bytes {
+    fn frame(&mut self, event: &EncodedEvent) -> Bytes {
+        self.records.extend(event.visible_record().zip(event.summary().map(|summary| summary.tlp)));
         match self.framing {
             Framing::Sse => event.sse(),
             Framing::Ndjson => event.line(),

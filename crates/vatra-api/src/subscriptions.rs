@@ -116,6 +116,8 @@ pub struct SinkStatus {
     pub receiver: String,
     /// Most restrictive TLP label that the sink receives.
     pub tlp: Tlp,
+    /// Whether the sink receives the audit log instead of records. Its `failing` then describes only this node.
+    pub audit: bool,
     /// The failure that is blocking delivery, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub failing: Option<Failure>,
@@ -213,6 +215,11 @@ pub(crate) async fn put<S: Service>(mut call: Call<S>) -> Result<Response, Probl
             ))
             .with_field("tlp"));
         }
+        if sink.audit && !request.filter.is_empty() {
+            return Err(
+                Problem::field("filter", "an audit sink receives the whole audit log").with_remedy("remove the filter")
+            );
+        }
         // Build the sink only to validate its configuration.
         Sink::new(sink, "")?;
         if sink.kind == SinkKind::Email && request.filter.is_empty() {
@@ -240,6 +247,12 @@ pub(crate) async fn replay<S: Service>(mut call: Call<S>) -> Result<Response, Pr
 pub(crate) async fn control<S: Service>(call: Call<S>, action: SubscriptionAction) -> Result<Response, Problem> {
     call.no_parameters()?;
     let name = validate_name(call.path_parameter("name"))?;
+    let is_audit_sink =
+        |item: &NamedSubscription| item.name == name && item.sink.as_ref().is_some_and(|sink| sink.audit);
+    // Otherwise an operator could stop the forwarding of its own actions.
+    if call.caller.role() == Role::Operator && call.service().subscriptions().iter().any(is_audit_sink) {
+        call.caller.check_role(Role::Admin)?;
+    }
     let subscription = call.service().control_subscription(&call.caller, name, action).await?;
     Ok(to_json_response(StatusCode::OK, &redact_for(&call.caller, subscription)))
 }

@@ -14,6 +14,7 @@ use self::objects::{CollectionKind, Resource};
 use self::query::Query;
 use crate::api::Call;
 use crate::archive::blocking;
+use crate::audit::audit_reads;
 use crate::limits::BODY_BYTES_MAX;
 use crate::{Problem, Service, inbox};
 
@@ -187,10 +188,17 @@ async fn serve_collection<S: Service>(
         (Method::GET, Some(contents)) => {
             let query = Query::parse(call.parameters()?, id, call.api.shared.hub.store_id())?;
             let clearance = call.caller.clearance();
-            blocking(call.service().archive(), move |archive| {
+            let (response, records) = blocking(call.service().archive(), move |archive| {
                 slot.while_held(objects::page(archive, &contents, collection.is_exercise, clearance, &query, resource))
             })
-            .await
+            .await?;
+            let action = match resource {
+                Resource::Envelope => "readTaxiiObjects",
+                Resource::Manifest => "readTaxiiManifest",
+                Resource::Versions => "readTaxiiVersions",
+            };
+            audit_reads(call.service(), &call.caller, action, records);
+            Ok(response)
         }
         (Method::POST, None) => {
             let media_type = call.request.headers().get(CONTENT_TYPE).and_then(|value| value.to_str().ok());

@@ -6,10 +6,14 @@
 //! The chain reveals modified and removed lines. An attacker who can write the files can still rebuild or truncate the
 //! chain, which is only detectable by comparison with a hash that was recorded elsewhere.
 
+mod cursor;
+mod queue;
+mod verifier;
 mod writer;
 
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom, Write};
+use std::net::IpAddr;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
@@ -19,12 +23,22 @@ use vatra_api::AuditEvent;
 use vatra_model::WallMs;
 use vatra_store::inherit_owner;
 
-pub(crate) use self::writer::AuditWriter;
+pub(crate) use self::cursor::Cursor;
+pub(crate) use self::queue::{Disclosure, Reads};
+pub use self::verifier::{Verdict, Verifier};
+pub(crate) use self::writer::{AuditHealth, AuditWriter};
+
+/// Action of the lines that count the events of an actor that were not logged individually.
+pub const OMIT_EVENTS: &str = "omitEvents";
+/// Action of the line that is written before the oldest file is deleted.
+const ROTATE: &str = "rotateLog";
 
 /// Size at which the log rotates to a new file.
 const FILE_BYTES: u64 = 32 << 20;
-/// Maximum number of log files. The oldest file is deleted when this is exceeded.
+/// Number of log files above which the oldest is deleted, provided that its lines are older than [`RETENTION_MS`].
 const FILES_MAX: usize = 32;
+/// Minimum time for which a line is kept, however large the log grows: 180 days.
+const RETENTION_MS: u64 = 180 * 24 * 3_600_000;
 /// Maximum number of subjects per line. An event with more subjects is split across several lines.
 const SUBJECTS_MAX: usize = 64;
 
@@ -34,7 +48,7 @@ const SUBJECTS_MAX: usize = 64;
 pub struct AuditLine {
     /// Line number, starting at 1 and continuing across files.
     pub n: u64,
-    /// Time at which the line was written.
+    /// Time of the event, by the clock of the host that keeps the log.
     pub at: WallMs,
     /// Identity that performed the action.
     pub by: String,
@@ -44,6 +58,9 @@ pub struct AuditLine {
     pub outcome: String,
     /// Objects that the action affected.
     pub subjects: Vec<String>,
+    /// Address of the API client. Absent if no request caused the event.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub from: Option<IpAddr>,
     /// The `hash` of the previous line, or an empty string in line 1.
     pub prev: String,
     /// Hex-encoded SHA-256 of this line's JSON, computed with an empty `hash` field.
@@ -59,10 +76,14 @@ impl AuditLine {
         serde_json::to_vec(self).expect("audit line serialises to JSON")
     }
 
+    /// Returns the subjects of the rotation that makes this the first line: the number and hash of the line before it.
+    fn rotation_subjects(&self) -> Vec<String> {
+        vec![self.n.saturating_sub(1).to_string(), self.prev.clone()]
+    }
+
     /// Verifies this line's hash and its link to `previous`. Returns a description of the error, or `None` if the line
     /// is valid.
-    #[must_use]
-    pub fn chain_error(&self, previous: Option<&AuditLine>) -> Option<String> {
+    fn chain_error(&self, previous: Option<&AuditLine>) -> Option<String> {
         match previous {
             _ if self.hash != self.compute_hash() => Some(format!("line {} was modified", self.n)),
             Some(previous) if previous.n.checked_add(1) != Some(self.n) || previous.hash != self.prev => {
@@ -104,54 +125,106 @@ pub fn read(file: &Path, mut each: impl FnMut(&[u8]) -> io::Result<()>) -> io::R
 /// # Errors
 /// Returns any file system error.
 pub fn append(dir: &Path, at: WallMs, events: &[AuditEvent], sync: bool) -> io::Result<()> {
-    append_with_rotation(dir, at, events, sync, FILE_BYTES)
+    let entries = Vec::from_iter(events.iter().map(|event| Entry { at, source: None, event: event.clone() }));
+    Appender::new(dir.to_owned()).append(&entries, at, sync)
 }
 
-fn append_with_rotation(dir: &Path, at: WallMs, events: &[AuditEvent], sync: bool, file_bytes: u64) -> io::Result<()> {
-    let path = dir.join("audit");
-    match fs::DirBuilder::new().mode(0o700).create(&path) {
-        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-        created => created.and_then(|()| inherit_owner(&path))?,
+/// An event with the time at which it happened and the address of the client that caused it.
+#[derive(Debug)]
+struct Entry {
+    at: WallMs,
+    source: Option<IpAddr>,
+    event: AuditEvent,
+}
+
+/// Appends to the audit log of one directory and rotates its files.
+struct Appender {
+    dir: PathBuf,
+    file_bytes: u64,
+    /// The last line that this appender wrote.
+    written: AuditLine,
+    /// Number of files beyond [`FILES_MAX`] after the last append.
+    excess_files: usize,
+}
+
+impl Appender {
+    fn new(dir: PathBuf) -> Appender {
+        Appender { dir, file_bytes: FILE_BYTES, written: AuditLine::default(), excess_files: 0 }
     }
-    let audit_dir = File::open(&path)?;
-    // The lock is released when the handle is dropped. It must cover both reading the last line and appending, or
-    // concurrent writers would fork the chain.
-    audit_dir.lock()?;
-    let files = files(dir)?;
-    let mut last = files.iter().rev().find_map(|file| last_line(file).transpose()).transpose()?.unwrap_or_default();
-    let is_below_limit = |file: &&PathBuf| file.metadata().is_ok_and(|file| file.len() < file_bytes);
-    let path = files
-        .last()
-        .filter(is_below_limit)
-        .cloned()
-        .unwrap_or_else(|| path.join(format!("{:012}.jsonl", last.n.saturating_add(1))));
-    let mut bytes = Vec::new();
-    for AuditEvent { actor: by, action: act, outcome, subjects } in events {
-        for subjects in subjects.chunks(SUBJECTS_MAX).chain(subjects.is_empty().then_some(&[][..])) {
-            last = AuditLine {
-                n: last.n.saturating_add(1),
-                at,
-                by: by.clone(),
-                act: act.clone(),
-                outcome: (*outcome).to_owned(),
-                subjects: subjects.to_vec(),
-                prev: last.hash,
-                hash: String::new(),
-            };
-            last.hash = last.compute_hash();
-            bytes.extend(last.to_json());
-            bytes.push(b'\n');
+
+    /// Appends `entries`, and deletes the files that have expired at the time `now`.
+    fn append(&mut self, entries: &[Entry], now: WallMs, sync: bool) -> io::Result<()> {
+        let path = self.dir.join("audit");
+        match fs::DirBuilder::new().mode(0o700).create(&path) {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
+            created => created.and_then(|()| inherit_owner(&path))?,
         }
+        let audit_dir = File::open(&path)?;
+        // The lock is released when the handle is dropped. It must cover both reading the last line and appending, or
+        // concurrent writers would fork the chain.
+        audit_dir.lock()?;
+        let files = files(&self.dir)?;
+        let stored = files.iter().rev().find_map(|file| last_line(file).transpose()).transpose()?;
+        // If lines were removed from the end, continue after them, so that the gap fails verification.
+        let mut last = stored.filter(|stored| stored.n > self.written.n).unwrap_or_else(|| self.written.clone());
+        let is_below_limit = |file: &&PathBuf| file.metadata().is_ok_and(|file| file.len() < self.file_bytes);
+        let path = files
+            .last()
+            .filter(is_below_limit)
+            .cloned()
+            .unwrap_or_else(|| path.join(format!("{:012}.jsonl", last.n.saturating_add(1))));
+        let is_new = files.last() != Some(&path);
+        let excess_files = (files.len() + usize::from(is_new)).saturating_sub(FILES_MAX);
+        // A file has expired if the next one starts with an old enough line, which `Verifier` can check afterwards.
+        let is_old = |line: &AuditLine| line.at.plus(RETENTION_MS) <= now;
+        let successors = files.iter().skip(1).take(excess_files).map_while(|file| first_line(file).filter(is_old));
+        let successors = Vec::from_iter(successors);
+        let rotations = Vec::from_iter(successors.iter().map(|first| Entry {
+            at: now,
+            source: None,
+            event: AuditEvent::done("node".into(), ROTATE, first.rotation_subjects()),
+        }));
+        let mut bytes = Vec::new();
+        for Entry { at, source, event } in entries.iter().chain(&rotations) {
+            for subjects in event.subjects.chunks(SUBJECTS_MAX).chain(event.subjects.is_empty().then_some(&[][..])) {
+                last = AuditLine {
+                    n: last.n.saturating_add(1),
+                    at: *at,
+                    by: event.actor.clone(),
+                    act: event.action.clone(),
+                    outcome: event.outcome.to_owned(),
+                    subjects: subjects.to_vec(),
+                    from: *source,
+                    prev: last.hash,
+                    hash: String::new(),
+                };
+                last.hash = last.compute_hash();
+                bytes.extend(last.to_json());
+                bytes.push(b'\n');
+            }
+        }
+        let mut file = open(&path)?;
+        if is_new {
+            inherit_owner(&path)?;
+        }
+        let length = file.metadata()?.len();
+        let written = file.write_all(&bytes).and_then(|()| {
+            // The record of a rotation must be durable before its file is deleted.
+            let must_sync = sync || !is_below_limit(&&path) || !rotations.is_empty();
+            if must_sync { file.sync_data().and_then(|()| audit_dir.sync_all()) } else { Ok(()) }
+        });
+        // Undo a partial write, so that a retry does not repeat lines. If that fails too, they are merely repeated.
+        written.inspect_err(|_| drop(file.set_len(length)))?;
+        // The entries are written, so a file that cannot be deleted is not an error. It is reported as an excess file.
+        let deleted = files[..rotations.len()].iter().take_while(|file| fs::remove_file(file).is_ok()).count();
+        (self.written, self.excess_files) = (last, excess_files - deleted);
+        Ok(())
     }
-    let (mut file, is_new) = (open(&path)?, files.last() != Some(&path));
-    if is_new {
-        inherit_owner(&path)?;
-    }
-    file.write_all(&bytes)?;
-    if sync || !is_below_limit(&&path) {
-        file.sync_data().and_then(|()| audit_dir.sync_all())?;
-    }
-    files.iter().rev().skip(FILES_MAX - usize::from(is_new)).try_for_each(fs::remove_file)
+}
+
+/// Returns the first line of a file, or `None` if it is unreadable.
+fn first_line(path: &Path) -> Option<AuditLine> {
+    serde_json::from_slice(&BufReader::new(open(path).ok()?).split(b'\n').next()?.ok()?).ok()
 }
 
 /// Opens a log file without following symbolic links, because root may run commands in a directory that the node's user
@@ -189,35 +262,4 @@ fn last_line(path: &Path) -> io::Result<Option<AuditLine>> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn hash_chain_survives_concurrent_writers_rotation_and_torn_lines() {
-        let dir = tempfile::tempdir().unwrap();
-        let add = || {
-            append_with_rotation(
-                dir.path(),
-                WallMs(1),
-                &[AuditEvent::done("node".into(), "start", Vec::new())],
-                false,
-                600,
-            )
-            .unwrap()
-        };
-        std::thread::scope(|scope| (0..4).for_each(|_| drop(scope.spawn(|| (0..40).for_each(|_| add())))));
-        open(files(dir.path()).unwrap().last().unwrap()).unwrap().write_all(b"{\"n\":16").unwrap();
-        add();
-        let (files, mut last) = (files(dir.path()).unwrap(), None);
-        for file in &files {
-            read(file, |bytes| {
-                let line: AuditLine = serde_json::from_slice(bytes)?;
-                assert_eq!(line.chain_error(last.as_ref()), None);
-                last = Some(line);
-                Ok(())
-            })
-            .unwrap();
-        }
-        assert_eq!((files.len(), last.unwrap().n), (FILES_MAX, 161));
-    }
-}
+mod tests;

@@ -6,6 +6,7 @@
 //! Each finding has a message that states the problem and a remedy. The remedy is either an existing command or
 //! something that an operator can check.
 
+mod audit;
 pub mod disk_wait;
 mod facts;
 mod local;

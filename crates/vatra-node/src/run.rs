@@ -174,6 +174,7 @@ async fn serve(
         node.shared.mailbox.close();
     }
     api.stop().await;
+    node.shared.audit.summarise();
     node.shared.audit.record(AuditEvent::done("node".into(), "stop", Vec::new()));
     node.shared.audit.flush().await;
     node.stop().await;

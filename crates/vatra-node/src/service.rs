@@ -4,6 +4,8 @@
 mod administration;
 mod archive;
 mod audiences;
+mod audit_sinks;
+mod auditing;
 mod bundles;
 mod doctor;
 mod duty_desk;
@@ -488,7 +490,7 @@ impl Service for NodeService {
             return Err(ServiceError::new(ServiceErrorKind::NotCleared, detail)
                 .with_remedy("use a token created with --tlp green"));
         }
-        self.start_export(request).await
+        self.start_export(caller, request).await
     }
 
     async fn import_bundle(

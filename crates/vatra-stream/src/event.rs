@@ -279,7 +279,8 @@ impl EncodedEvent {
         Some(encoded.get_or_init(|| Arc::new(EncodedEvent::encode_as(presentation, event, *store))).clone())
     }
 
-    pub(crate) fn visible_record(&self) -> Option<RecordId> {
+    /// Returns the record that the event describes, or `None` for a control event or a record that is not visible.
+    pub fn visible_record(&self) -> Option<RecordId> {
         self.visible_record
     }
 

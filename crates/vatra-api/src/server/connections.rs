@@ -6,6 +6,7 @@
 //! token's share instead.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::Notify;
@@ -34,7 +35,11 @@ impl UnauthenticatedConnections {
     }
 
     /// Registers a new connection. Also returns whether the oldest connection was evicted to admit it.
-    pub(super) fn register(self: &Arc<UnauthenticatedConnections>, is_encrypted: bool) -> (Connection, bool) {
+    pub(super) fn register(
+        self: &Arc<UnauthenticatedConnections>,
+        source: IpAddr,
+        is_encrypted: bool,
+    ) -> (Connection, bool) {
         let eviction = Arc::new(Notify::new());
         let mut queue = self.queue();
         let number = queue.next_number;
@@ -47,6 +52,7 @@ impl UnauthenticatedConnections {
         }
         let state = ConnectionState {
             number,
+            source,
             is_encrypted,
             unauthenticated: Arc::clone(self),
             eviction,
@@ -68,6 +74,7 @@ pub(crate) struct Connection(Arc<ConnectionState>);
 #[derive(Debug)]
 struct ConnectionState {
     number: u64,
+    source: IpAddr,
     is_encrypted: bool,
     unauthenticated: Arc<UnauthenticatedConnections>,
     eviction: Arc<Notify>,
@@ -78,6 +85,11 @@ impl Connection {
     /// Resolves when the connection is evicted.
     pub(super) async fn evicted(&self) {
         self.0.eviction.notified().await;
+    }
+
+    /// Returns the address of the TCP peer.
+    pub(crate) fn source(&self) -> IpAddr {
+        self.0.source
     }
 
     /// Returns whether the connection uses TLS.

@@ -13,7 +13,7 @@ use uuid::Uuid;
 use vatra_formats::export::{Publisher, stix};
 use vatra_model::schema::enums::Tlp;
 use vatra_model::view::WallUs;
-use vatra_model::{Audience, RecordKind, WallMs};
+use vatra_model::{Audience, RecordId, RecordKind, WallMs};
 
 use super::query::{ObjectPosition, Query, version_of};
 use super::{STIX, taxii_response};
@@ -128,6 +128,7 @@ impl Page<'_> {
     }
 }
 
+/// Builds a page, and returns it with the id and label of each record that has an object on it.
 pub(super) fn page(
     archive: &dyn Archive,
     contents: &CollectionKind,
@@ -135,8 +136,8 @@ pub(super) fn page(
     clearance: Tlp,
     query: &Query,
     resource: Resource,
-) -> Result<Response, Problem> {
-    let publisher = archive.publisher();
+) -> Result<(Response, Vec<(RecordId, Tlp)>), Problem> {
+    let (publisher, mut sources) = (archive.publisher(), Vec::new());
     let mut page =
         Page { query, resource, items: Vec::new(), ids: BTreeSet::new(), bytes: 0, has_more: false, has_match: false };
     let uuids: Option<Vec<Uuid>> =
@@ -163,8 +164,8 @@ pub(super) fn page(
             if page.has_more {
                 break;
             }
-            let objects = archive.read(entry, clearance)?.and_then(|record| contents.objects(&record, &publisher));
-            let Some(objects) = objects else { continue };
+            let Some(record) = archive.read(entry, clearance)? else { continue };
+            let Some(objects) = contents.objects(&record, &publisher) else { continue };
             // If the record changed while the page was being built, the page already has its earlier version. End the
             // page here.
             page.has_more = objects.iter().any(|object| {
@@ -173,6 +174,9 @@ pub(super) fn page(
             });
             if !page.has_more {
                 page.add(entry.added, &objects);
+                if page.items.last().is_some_and(|((added, _), ..)| *added == entry.added) {
+                    sources.push(record.id_and_label(entry));
+                }
             }
         }
         let Some(last) = records.get(SELECT_BATCH_RECORDS - 1) else { break };
@@ -181,5 +185,5 @@ pub(super) fn page(
     if query.is_single_object && !page.has_match {
         return Err(Problem::not_found("object not found in this collection"));
     }
-    Ok(page.into_response())
+    Ok((page.into_response(), sources))
 }

@@ -14,7 +14,7 @@ use vatra_api::*;
 use vatra_model::draft::{AlertDraft, AlertPatch, ContactPatch, ResponseDraft};
 use vatra_model::schema::alert_elements::Indicator;
 use vatra_model::schema::enums::Tlp;
-use vatra_model::view::{Summary, View, with_field};
+use vatra_model::view::{View, with_field};
 use vatra_model::{ChangeId, EntryHash, Incarnation, LogId, MemberCode, NodeKey, Position, RecordId, Seq, WallMs};
 use vatra_store::ReadError;
 use vatra_stream::{EventBatch, EventSource, EventType, Origin, StoreId, StoredEvent};
@@ -197,8 +197,7 @@ impl Memory {
             return view.clone();
         }
         let view: View = serde_json::from_value(record.json.clone()).unwrap();
-        let json = with_field(view.canonical_bytes(), "received_at", &RECEIVED_AT);
-        let view = ViewJson { summary: Summary::of(&view), json: json.into(), version: view.version_tag() };
+        let view = outputs::view_json(&view, with_field(view.canonical_bytes(), "received_at", &RECEIVED_AT));
         record.view.replace(Some((record.json.clone(), view.clone())));
         view
     }

@@ -1,96 +1,139 @@
 //! Background writer for the audit log, so that requests and core rounds never block on the log file.
 
+use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, mpsc};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread::{self, Thread};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tokio::sync::oneshot;
-use vatra_api::AuditEvent;
+use vatra_api::{AuditClass, AuditEvent, request_source};
+use vatra_sinks::Failure;
 
+use super::queue::{Now, Queue, Reads};
+use super::{Appender, Entry};
 use crate::runtime::clock::wall;
 
-/// Maximum number of queued items. Further events are dropped, and their count is recorded in the log.
-const QUEUE_MAX: usize = 16_384;
-/// Batching interval. Similar events from one client within a batch are merged into one line, so that a flood of
-/// requests cannot rotate older events out of the log.
+/// Batching interval. The record ids of one client and action within a batch share a line.
 const BATCH_INTERVAL: Duration = Duration::from_millis(200);
+/// Delay before a batch that could not be written is tried again.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Maximum time that a flush waits for the disk. An operator must be able to heal a link cut even while the disk hangs.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
+/// Number of records that are checked before the lock is released, so that a large export does not block the driver.
+const RECORDS_PER_LOCK: usize = 1_024;
 
-enum Item {
-    Event(Box<AuditEvent>),
-    Flush(oneshot::Sender<()>),
+/// The state of the audit log that `vatra doctor` reports.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct AuditHealth {
+    /// The error of the last write, if it failed.
+    pub error: Option<String>,
+    /// Actors that have reached a bound in the current window.
+    pub limited_actors: Vec<String>,
+    /// Number of files beyond the usual maximum, which are kept because their lines are too recent to delete.
+    pub excess_files: usize,
+}
+
+struct State {
+    queue: Queue,
+    /// Dropping these senders wakes the tasks that are waiting in [`AuditWriter::flush`].
+    flush_waiters: Vec<oneshot::Sender<()>>,
+    error: Option<String>,
+    excess_files: usize,
 }
 
 /// Handle to the audit writer thread. The thread exits when the handle is dropped.
 pub(crate) struct AuditWriter {
-    queue: mpsc::SyncSender<Item>,
-    lost: Arc<AtomicU64>,
+    state: Arc<Mutex<State>>,
+    sink_failures: Mutex<BTreeMap<String, Failure>>,
     thread: Thread,
 }
 
 impl AuditWriter {
     pub(crate) fn start(dir: PathBuf) -> std::io::Result<AuditWriter> {
-        let ((queue, items), lost) = (mpsc::sync_channel(QUEUE_MAX), Arc::new(AtomicU64::new(0)));
-        let count = lost.clone();
-        let thread = thread::Builder::new().name("vatra-audit".into()).spawn(move || {
-            while let Ok(first) = items.recv() {
-                let (mut events, mut flush_waiters) = (Vec::new(), Vec::new());
-                for item in [first].into_iter().chain(items.try_iter().take(QUEUE_MAX)) {
-                    match item {
-                        Item::Event(act) => merge_event(&mut events, *act),
-                        Item::Flush(done) => flush_waiters.push(done),
-                    }
-                }
-                let (new, lost) =
-                    (events.iter().map(|act| act.subjects.len().max(1) as u64).sum(), count.load(Ordering::Relaxed));
-                events.extend((lost > 0).then(|| AuditEvent::done("node".into(), "loseActs", vec![lost.to_string()])));
-                match super::append(&dir, wall(), &events, !flush_waiters.is_empty()) {
-                    Ok(()) => drop(count.fetch_sub(lost, Ordering::Relaxed)),
-                    Err(error) => {
-                        if count.fetch_add(new, Ordering::Relaxed) == 0 {
-                            tracing::error!(%error, "failed to write audit log; dropping and counting events until writes succeed");
-                        }
-                    }
-                }
-                // Dropping the senders wakes the tasks that are waiting in `flush`.
-                drop(flush_waiters);
-                thread::park_timeout(BATCH_INTERVAL);
-            }
-        })?;
-        Ok(AuditWriter { queue, lost, thread: thread.thread().clone() })
+        let queue = Queue::new(Instant::now());
+        let state = Arc::new(Mutex::new(State { queue, flush_waiters: Vec::new(), error: None, excess_files: 0 }));
+        let weak = Arc::downgrade(&state);
+        let thread = thread::Builder::new().name("vatra-audit".into()).spawn(move || run(Appender::new(dir), &weak))?;
+        Ok(AuditWriter { state, sink_failures: Mutex::default(), thread: thread.thread().clone() })
     }
 
+    /// Queues an event. If the current task is handling an API request, the event carries the client's address.
     pub(crate) fn record(&self, event: AuditEvent) {
-        if self.queue.try_send(Item::Event(Box::new(event))).is_err() {
-            self.lost.fetch_add(1, Ordering::Relaxed);
+        let class = event.class();
+        self.record_request(event, class, request_source());
+    }
+
+    pub(crate) fn record_request(&self, event: AuditEvent, class: AuditClass, source: Option<IpAddr>) {
+        lock(&self.state).queue.push(Entry { at: wall(), source, event }, class);
+    }
+
+    pub(crate) fn record_reads(&self, reads: Reads<'_>) {
+        let now = now();
+        for records in reads.records.chunks(RECORDS_PER_LOCK) {
+            lock(&self.state).queue.push_reads(Reads { records, ..reads }, now);
         }
     }
 
-    /// Returns the number of dropped events whose loss has not been recorded in the log yet.
-    pub(crate) fn lost(&self) -> u64 {
-        self.lost.load(Ordering::Relaxed)
+    /// Queues the counts of all omitted events, without waiting until they are due.
+    pub(crate) fn summarise(&self) {
+        lock(&self.state).queue.summarise(now(), true);
     }
 
+    pub(crate) fn health(&self) -> AuditHealth {
+        let State { queue, error, excess_files, .. } = &*lock(&self.state);
+        AuditHealth { error: error.clone(), limited_actors: queue.limited_actors(), excess_files: *excess_files }
+    }
+
+    /// Returns the failure that is blocking each audit sink on this node, by sink name.
+    pub(crate) fn sink_failures(&self) -> MutexGuard<'_, BTreeMap<String, Failure>> {
+        lock(&self.sink_failures)
+    }
+
+    /// Waits until the queued events are durable, or for at most [`FLUSH_TIMEOUT`].
     pub(crate) async fn flush(&self) {
         let (done, flushed) = oneshot::channel();
-        if self.queue.try_send(Item::Flush(done)).is_ok() {
-            self.thread.unpark();
-            // The writer thread logs failures.
-            let _ = tokio::time::timeout(FLUSH_TIMEOUT, flushed).await;
+        {
+            let waiters = &mut lock(&self.state).flush_waiters;
+            waiters.retain(|waiter| !waiter.is_closed());
+            waiters.push(done);
         }
+        self.thread.unpark();
+        // The writer thread logs failures.
+        let _ = tokio::time::timeout(FLUSH_TIMEOUT, flushed).await;
     }
 }
 
-fn merge_event(events: &mut Vec<AuditEvent>, new: AuditEvent) {
-    match events
-        .iter_mut()
-        .find(|event| (&event.actor, &event.action, event.outcome) == (&new.actor, &new.action, new.outcome))
-    {
-        Some(event) if event.subjects.ends_with(&new.subjects) => {}
-        Some(event) => event.subjects.extend(new.subjects),
-        None => events.push(new),
+/// Writes batches until the handle is dropped. A batch that fails is retried before the next one is taken.
+fn run(mut appender: Appender, state: &Weak<Mutex<State>>) {
+    let mut batch = Vec::new();
+    while let Some(state) = state.upgrade() {
+        let mut flush_waiters = Vec::new();
+        if batch.is_empty() {
+            let mut state = lock(&state);
+            (batch, flush_waiters) = (state.queue.take(now()), std::mem::take(&mut state.flush_waiters));
+        }
+        if !batch.is_empty() || !flush_waiters.is_empty() {
+            let error = appender.append(&batch, wall(), !flush_waiters.is_empty()).err();
+            if error.is_none() {
+                batch = Vec::new();
+            }
+            let mut state = lock(&state);
+            if let (Some(error), None) = (&error, &state.error) {
+                tracing::error!(%error, "failed to write audit log; retrying");
+            }
+            (state.error, state.excess_files) = (error.map(|error| error.to_string()), appender.excess_files);
+        }
+        drop((flush_waiters, state));
+        thread::park_timeout(if batch.is_empty() { BATCH_INTERVAL } else { RETRY_DELAY });
     }
+}
+
+fn now() -> Now {
+    Now { instant: Instant::now(), wall: wall() }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -3,8 +3,9 @@
 //! The range of each log is fixed when the export is planned. Entries in that range are immutable, so no snapshot has
 //! to stay open while a slow client downloads the file.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind, Write};
+use std::ops::Range;
 
 use anyhow::Context;
 use bytes::{Bytes, BytesMut};
@@ -49,6 +50,13 @@ pub(crate) struct ExportPlan {
     logs: Vec<PlannedLog>,
     /// Upper bound on the number of entries. Corrupt entries are skipped.
     pub(crate) entries_max: u64,
+}
+
+impl ExportPlan {
+    /// Returns the sequence numbers that the bundle contains of each log.
+    pub(crate) fn ranges(&self) -> BTreeMap<LogId, Range<u64>> {
+        self.logs.iter().map(|log| (log.id, log.from..log.to)).collect()
+    }
 }
 
 struct PlannedLog {

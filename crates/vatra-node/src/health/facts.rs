@@ -191,8 +191,8 @@ pub(crate) struct TrafficCounters {
     pub commits_failed: u64,
     /// Number of caught panics.
     pub panics: u64,
-    /// Audit events dropped since the last successful write to the audit log.
-    pub unaudited: u64,
+    /// State of the audit log.
+    pub audit: crate::audit::AuditHealth,
 }
 
 /// Returns the bytes available to this process on the file system that contains `path`.

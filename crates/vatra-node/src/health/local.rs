@@ -243,15 +243,7 @@ fn check_traffic(facts: &Facts, findings: &mut Findings) {
         let remedy = "report this as a bug and attach the log; restart the node if anything has stopped working";
         findings.add(finding(Critical, "faults", message, remedy));
     }
-    if traffic.unaudited > 0 {
-        let remedy = format!("make sure that the node can write to {}/audit", facts.paths.dir.display());
-        findings.add(finding(
-            Warning,
-            "audit-failed",
-            format!("{} events are missing from the audit log", traffic.unaudited),
-            remedy,
-        ));
-    }
+    super::audit::check(&traffic.audit, &facts.paths.dir, findings);
     if traffic.commits_failed > 0 {
         let message = format!(
             "{} commits have failed since the node started; none of them was acknowledged",

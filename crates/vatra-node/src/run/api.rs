@@ -68,6 +68,7 @@ pub(super) struct ApiTask {
     stop: watch::Sender<bool>,
     servers: JoinSet<Result<(), ServeError>>,
     sinks: tokio::task::JoinHandle<()>,
+    audit_sinks: tokio::task::JoinHandle<()>,
 }
 
 impl ApiTask {
@@ -95,6 +96,7 @@ impl ApiTask {
         let limits = HubConfig { subscribers_max: config.limits.subscribers, ..HubConfig::default() };
         let hub = Hub::start(Arc::new(source), node, limits);
         let sinks = tokio::spawn(service.clone().run_sinks(hub.clone()));
+        let audit_sinks = tokio::spawn(service.clone().run_audit_sinks(node));
         let api = Api::new(service, hub.clone(), api_config(&config), metrics, Arc::new(registry));
         let stop = watch::Sender::new(false);
         let server = ServerConfig { drain_timeout: DRAIN_TIMEOUT, ..ServerConfig::default() };
@@ -106,12 +108,13 @@ impl ApiTask {
                 let _ = stopped.wait_for(|stopped| *stopped).await;
             }));
         }
-        ApiTask { api, hub, stop, servers, sinks }
+        ApiTask { api, hub, stop, servers, sinks, audit_sinks }
     }
 
     /// Closes event streams immediately and waits for other requests to finish.
     pub(super) async fn stop(mut self) {
         self.sinks.abort();
+        self.audit_sinks.abort();
         self.hub.close();
         self.stop.send_replace(true);
         while let Some(result) = self.servers.join_next().await {

@@ -1,7 +1,9 @@
 //! Bundle operations of the API. They run on blocking threads, because they wait for the disk and the driver.
 
 use tokio::sync::mpsc;
-use vatra_api::{BundleDownload, BundleImportResult, BundleProgressSender, BundleRequest, BundleUpload, ServiceError};
+use vatra_api::{
+    BundleDownload, BundleImportResult, BundleProgressSender, BundleRequest, BundleUpload, Caller, ServiceError,
+};
 
 use super::{NodeService, shutdown_error};
 use crate::bundles::Bundles;
@@ -19,8 +21,13 @@ impl NodeService {
         tokio::task::spawn_blocking(move || work(&bundles)).await.unwrap_or_else(|_| Err(shutdown_error()))
     }
 
-    pub(super) async fn start_export(&self, request: BundleRequest) -> Result<BundleDownload, ServiceError> {
+    pub(super) async fn start_export(
+        &self,
+        caller: &Caller,
+        request: BundleRequest,
+    ) -> Result<BundleDownload, ServiceError> {
         let plan = self.with_bundles(move |bundles| bundles.plan_export(&request)).await?;
+        self.audit_bundle(caller, plan.ranges()).await?;
         let entries_max = plan.entries_max;
         let (sender, pieces) = mpsc::channel(BUFFERED_CHUNKS);
         let bundles = self.inner.bundles.clone();

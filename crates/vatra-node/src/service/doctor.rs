@@ -170,7 +170,7 @@ impl NodeService {
         TrafficCounters {
             queued: u64::try_from(metrics.queued.get()).unwrap_or(0),
             rejected: metrics.rejection_counts(),
-            unaudited: self.inner.shared.audit.lost(),
+            audit: self.inner.shared.audit.health(),
             shed: count(&metrics.shed),
             throttled: count(&metrics.throttled),
             newer: count(&metrics.projector.newer),

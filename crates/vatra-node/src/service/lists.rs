@@ -200,7 +200,7 @@ fn load_item(views: &Views, snapshot: &Snapshot, row: &ListRow, query: &ListQuer
 /// Renders a list item for the API as of the current time.
 pub(super) fn view_json(item: &ListItem) -> ViewJson {
     let (summary, json) = item.at(wall());
-    ViewJson { summary, json, version: item.version.clone() }
+    ViewJson { id: item.record, same_item: Vec::new(), summary, json, version: item.version.clone() }
 }
 
 /// Returns the numbers of alerts and of contacts within `clearance`.

@@ -90,6 +90,10 @@ impl<'s> AuditGuard<'s> {
     }
 
     fn end(mut self, results: &[Result<Receipt, ServiceError>]) {
+        self.service.audit_hidden_alerts(
+            self.caller,
+            self.ids.iter().zip(results).filter(|(_, result)| result.is_err()).map(|(id, _)| *id),
+        );
         self.ids = results.iter().flatten().filter(|receipt| receipt.changed).map(|receipt| receipt.id).collect();
         self.outcome = "done";
     }

@@ -74,7 +74,8 @@ impl NodeService {
 
     async fn run_sink(self, hub: Hub, name: String, subscription: Subscription) {
         let settings = settings(&subscription);
-        let Some(config) = &settings.sink else { return };
+        // Audit sinks run on every node, in `run_audit_sinks`.
+        let Some(config) = settings.sink.as_ref().filter(|sink| !sink.audit) else { return };
         let mut start = self.start_at(&subscription.place);
         let position = match &start {
             Start::After(ResumePoint::Cursor(cursor)) if cursor.store == hub.store_id() => cursor.position,

@@ -152,6 +152,7 @@ impl NodeService {
         let (SubscriptionRequest { filter, token, sink, .. }, Report { failing, dead_letters }) =
             (settings(subscription), report(subscription));
         let StreamPosition { cursor, portable, at } = subscription.place.clone();
+        let is_audit = sink.as_ref().is_some_and(|sink| sink.audit);
         NamedSubscription {
             name: name.to_owned(),
             filter,
@@ -160,7 +161,8 @@ impl NodeService {
                 kind: sink.kind,
                 receiver: sink.receiver(),
                 tlp: sink.tlp,
-                failing,
+                audit: is_audit,
+                failing: if is_audit { self.inner.shared.audit.sink_failures().get(name).cloned() } else { failing },
                 dead_letters,
             }),
             paused: subscription.paused.clone(),
@@ -169,6 +171,7 @@ impl NodeService {
             at,
             behind: self
                 .local_cursor(&subscription.place)
+                .filter(|_| !is_audit)
                 .map(|here| self.inner.shared.durable.borrow().0.saturating_sub(here.position.0)),
         }
     }

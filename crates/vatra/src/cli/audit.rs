@@ -1,6 +1,8 @@
 //! `vatra audit`, and the recording of administrative CLI commands in the audit log.
 
-use std::collections::{BTreeSet, VecDeque};
+mod list;
+
+use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -9,32 +11,18 @@ use anyhow::Context;
 use clap::{ArgMatches, Subcommand};
 use serde_json::json;
 use vatra_api::AuditEvent;
-use vatra_model::WallMs;
-use vatra_node::audit::{self, AuditLine};
+use vatra_node::audit::{self, Verdict, Verifier};
 
 use super::exit::{Exit, usage};
 use super::input;
 use super::print::{self, Printer};
 use super::target::Target;
 
-/// Maximum number of verification errors that are reported.
-const FAULTS_MAX: usize = 20;
-
 #[derive(Debug, Subcommand)]
 #[command(after_help = "Use --dir to select a node directory (running or stopped) or a member's key directory.")]
 pub(crate) enum AuditCommand {
     /// List the most recent audit events.
-    List {
-        /// List only events since a duration ago (8h) or a time (2026-12-17T22:00).
-        #[arg(long, value_name = "TIME", value_parser = input::past)]
-        since: Option<WallMs>,
-        /// List only events whose actor, action or subjects contain this text.
-        #[arg(long)]
-        text: Option<String>,
-        /// Maximum number of events to list.
-        #[arg(long, value_name = "N", default_value_t = 50)]
-        limit: usize,
-    },
+    List(list::ListArgs),
     /// Verify the hash chain and print the last hash, which you should record elsewhere.
     Verify {
         /// Exported log to verify instead of the log in --dir.
@@ -66,75 +54,23 @@ pub(crate) fn run(command: AuditCommand, target: &Target, out: &mut Printer) -> 
     match command {
         AuditCommand::Export => for_each_line(target, None, |line| out.raw(line))?,
         AuditCommand::Verify { file, head } => return verify(target, file, head, out),
-        AuditCommand::List { since, text, limit } => {
-            let (mut lines, wanted) = (VecDeque::new(), text.unwrap_or_default().to_lowercase());
-            let is_match = |line: &AuditLine| {
-                Some(line.at) >= since
-                    && [&line.by, &line.act]
-                        .into_iter()
-                        .chain(&line.subjects)
-                        .any(|text| text.to_lowercase().contains(&wanted))
-            };
-            for_each_line(target, None, |bytes| {
-                let line = serde_json::from_slice(bytes)
-                    .inspect_err(|_| print::warning("skipped a corrupt line; run `vatra audit verify`"));
-                lines.extend(line.ok().filter(is_match));
-                lines.drain(..lines.len().saturating_sub(limit));
-                Ok(())
-            })?;
-            let row = |line: AuditLine| {
-                vec![
-                    line.n.to_string(),
-                    format!("{:.19}", line.at.to_string()),
-                    line.by,
-                    line.act,
-                    line.outcome,
-                    print::truncate(&line.subjects.join(" "), 200),
-                ]
-            };
-            if out.is_json() {
-                out.json(&lines)?;
-            } else {
-                out.table(
-                    &["n", "time", "actor", "action", "outcome", "subjects"],
-                    lines.into_iter().map(row).collect(),
-                )?;
-            }
-        }
+        AuditCommand::List(args) => list::run(&args, target, out)?,
     }
     Ok(Exit::Success)
 }
 
-fn verify(target: &Target, file: Option<PathBuf>, mut head: Option<String>, out: &mut Printer) -> anyhow::Result<Exit> {
-    let (mut first, mut last, mut faults) = (None, None::<AuditLine>, Vec::new());
+fn verify(target: &Target, file: Option<PathBuf>, head: Option<String>, out: &mut Printer) -> anyhow::Result<Exit> {
+    let mut verifier = Verifier::new(head);
     for_each_line(target, file, |bytes| {
-        match serde_json::from_slice::<AuditLine>(bytes) {
-            Ok(line) => {
-                faults.extend(line.chain_error(last.as_ref()));
-                head.take_if(|head| *head == line.hash);
-                (first, last) = (first.or(Some(line.n)), Some(line));
-            }
-            Err(_) => {
-                faults.push(format!("cannot parse the line after line {}", last.as_ref().map_or(0, |last| last.n)))
-            }
-        }
-        faults.truncate(FAULTS_MAX);
+        verifier.push(bytes);
         Ok(())
     })?;
-    let (first, last) = first.zip(last).context("audit log has no readable lines")?;
-    faults.extend(head.map(|head| format!("no line has the hash {head}: the log was truncated or rewritten")));
+    let Verdict { first, last, faults } = verifier.finish(input::now());
+    let (first, (last, head)) = (first.map(|line| line.n), last.map(|line| (line.n, line.hash)).unzip());
     if out.is_json() {
-        out.json(
-            &json!({"holds": faults.is_empty(), "first": first, "last": last.n, "head": last.hash, "faults": faults}),
-        )?;
-    } else if faults.is_empty() {
-        out.line(&format!("lines {first} to {} verified\nhead {}", last.n, last.hash))?;
-    }
-    if first > 1 {
-        print::warning(&format!(
-            "lines before {first} are missing; a node deletes the oldest lines only when its audit log reaches \
-                 1 GiB"
-        ));
+        out.json(&json!({"holds": faults.is_empty(), "first": first, "last": last, "head": head, "faults": faults}))?;
+    } else if let (Some(first), Some(last), Some(head), []) = (first, last, head, &faults[..]) {
+        out.line(&format!("lines {first} to {last} verified\nhead {head}"))?;
     }
     faults.iter().for_each(|fault| print::error(fault));
     Ok(if faults.is_empty() { Exit::Success } else { Exit::Failure })

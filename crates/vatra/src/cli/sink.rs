@@ -37,7 +37,7 @@ pub(crate) struct AddArgs {
     #[arg(long)]
     url: String,
     /// Most restrictive TLP label that the sink receives.
-    #[arg(long, default_value = "green", value_parser = enum_parser(Tlp::ALL, Tlp::as_str))]
+    #[arg(long, default_value = "green", default_value_if("audit", "true", "red"), value_parser = enum_parser(Tlp::ALL, Tlp::as_str))]
     tlp: Tlp,
     /// Send the full contents of sealed and large records, instead of only a reference.
     #[arg(long)]
@@ -67,6 +67,9 @@ pub(crate) struct AddArgs {
     /// Email: recipient address. Can be repeated.
     #[arg(long, value_name = "ADDRESS")]
     to: Vec<String>,
+    /// Forward the audit log of every node of the site instead of records. Implies --tlp red.
+    #[arg(long)]
+    audit: bool,
 }
 
 pub(crate) fn run(command: SinkCommand, api: &Api, out: &mut Printer) -> anyhow::Result<Exit> {
@@ -84,7 +87,7 @@ pub(crate) fn run(command: SinkCommand, api: &Api, out: &mut Printer) -> anyhow:
     let sink = json!({
         "kind": args.kind, "url": args.url, "tlp": args.tlp, "whole": args.whole, "secrets": secrets, "ca": ca?,
         "certificate": certificate?, "allow_private": args.allow_private, "binary": args.binary,
-        "subject": args.subject, "from": args.from, "to": args.to,
+        "subject": args.subject, "from": args.from, "to": args.to, "audit": args.audit,
     });
     subscription::add(&args.new, "sink", sink, api, out)
 }

@@ -152,6 +152,7 @@ fn table(items: &[Value], out: &mut Printer) -> anyhow::Result<()> {
             format!("{} {}", text(sink, "kind"), text(sink, "receiver"))
         };
         let filter = Vec::from_iter(list(item, "filter").iter().map(flat)).join(" ");
+        let filter = if sink["audit"] == true { "(audit log)".to_owned() } else { filter };
         vec![name, to, text(sink, "tlp"), state.to_owned(), text(item, "behind"), filter]
     });
     out.table(&["name", "receiver", "tlp", "state", "behind", "filter"], rows.collect())?;

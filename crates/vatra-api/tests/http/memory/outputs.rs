@@ -4,7 +4,13 @@ use vatra_api::*;
 use vatra_api::{Administration, AuditEvent, Erasure, ExerciseStatus};
 use vatra_model::RecordId;
 use vatra_model::schema::enums::Tlp;
+use vatra_model::view::{Summary, View};
 use vatra_stream::Start;
+
+pub(super) fn view_json(view: &View, json: Vec<u8>) -> ViewJson {
+    let (id, summary, version) = (view.id(), Summary::of(view), view.version_tag());
+    ViewJson { id, same_item: Vec::new(), summary, json: json.into(), version }
+}
 
 fn no_site<T>() -> Result<T, ServiceError> {
     Err(ServiceError::new(ServiceErrorKind::Unavailable, "the fake node has no site"))
@@ -50,4 +56,16 @@ impl Administration for super::Node {
     fn audit(&self, _: AuditEvent) {}
 
     async fn flush_audit(&self) {}
+}
+
+impl Auditing for super::Node {
+    fn audit_request(&self, _: AuditEvent, _: AuditClass, _: Option<std::net::IpAddr>) {}
+
+    fn audit_reads(&self, _: &Caller, _: &'static str, _: &[RecordId]) {}
+
+    fn audit_snapshot(&self, _: &Caller) {}
+
+    fn summary_of(&self, _: RecordId) -> Option<Summary> {
+        None
+    }
 }

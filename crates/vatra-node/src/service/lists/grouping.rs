@@ -92,6 +92,7 @@ fn group_row(
     let mut others: Vec<Value> = Vec::new();
     for row in group.iter().filter(|row| row.record != item.list_item.record) {
         let Some(View::Alert(alert)) = views.view(snapshot, row.record)? else { continue };
+        item.view.same_item.push((alert.id, alert.tlp));
         others.push(json!({
             "id": alert.id, "owner": alert.owner, "status": alert.status, "severity": alert.severity,
             "tlp": alert.tlp, "title": alert.title, "issued_at": alert.issued_at,

@@ -1,0 +1,142 @@
+//! Forwarding of this node's audit log to the site's audit sinks, at least once and in order.
+//!
+//! The site stores the settings, but every node forwards its own log and keeps its own cursor, so forwarding needs no
+//! leader. Forwarding is not itself audited, because each forwarded line would cause another.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, anyhow};
+use sha2::{Digest, Sha256};
+use tokio::task::{AbortHandle, JoinSet, spawn_blocking};
+use tokio::time::sleep;
+use tracing::Instrument;
+use vatra_sinks::{Report, Sink, SinkConfig};
+use vatra_stream::Origin;
+
+use super::NodeService;
+use super::subscriptions::settings;
+use crate::audit::Cursor;
+
+/// Interval at which the log is checked for new lines. CLI commands also append to it, so the node cannot signal them.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Maximum number of lines between two saves of the cursor. They are sent again after a crash.
+const BATCH_LINES: usize = 256;
+/// Maximum delay between attempts. The delay starts at [`POLL_INTERVAL`] and doubles after each failure.
+const BACKOFF_MAX: Duration = Duration::from_secs(30);
+
+/// One audit sink on this node.
+struct Forwarder {
+    name: String,
+    config: SinkConfig,
+    origin: Origin,
+    /// The node directory.
+    dir: PathBuf,
+    /// Identifies the receiver and the last replay. If either changes, the saved cursor no longer applies.
+    reader: String,
+}
+
+impl NodeService {
+    /// Starts and stops audit sinks as the subscriptions change. Dropping the future stops the sinks.
+    pub(crate) async fn run_audit_sinks(self, origin: Origin) {
+        let (site, dir) = (&self.inner.shared.site, self.inner.config.borrow().dir.clone());
+        let (mut changes, mut tasks) = (site.subscription_changes(), JoinSet::new());
+        // The generation of each subscription, and its task if it is an active audit sink.
+        let mut known = BTreeMap::<String, (u64, Option<AbortHandle>)>::new();
+        loop {
+            let mut stale = std::mem::take(&mut known);
+            site.subscriptions(|all| {
+                for (name, subscription) in all {
+                    if stale.get(name).is_some_and(|(generation, _)| *generation == subscription.generation) {
+                        known.extend(stale.remove_entry(name));
+                        continue;
+                    }
+                    let config = settings(subscription).sink.filter(|sink| sink.audit && subscription.paused.is_none());
+                    let task = config.map(|config| {
+                        // Store only a hash, because the path of a webhook URL is often secret.
+                        let reader = serde_json::json!([config.url, config.subject, subscription.place.at]);
+                        let reader = hex::encode(Sha256::digest(reader.to_string()));
+                        let forwarder = Forwarder { name: name.clone(), config, origin, dir: dir.clone(), reader };
+                        tasks
+                            .spawn(self.clone().run_audit_sink(forwarder).instrument(tracing::warn_span!("sink", name)))
+                    });
+                    known.insert(name.clone(), (subscription.generation, task));
+                }
+            });
+            for (name, (_, task)) in stale {
+                task.iter().for_each(AbortHandle::abort);
+                self.inner.shared.audit.sink_failures().remove(&name);
+                if !known.contains_key(&name) {
+                    // Most subscriptions have no such file, and one that is left behind is never used again.
+                    let path = cursor_path(&dir, &name);
+                    spawn_blocking(move || drop(std::fs::remove_file(path)));
+                }
+            }
+            while tasks.try_join_next().is_some() {}
+            if changes.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    async fn run_audit_sink(self, forwarder: Forwarder) {
+        let (path, reader) = (cursor_path(&forwarder.dir, &forwarder.name), forwarder.reader.clone());
+        let mut cursor = spawn_blocking(move || Cursor::load(&path, &reader)).await.unwrap_or_default();
+        let (mut sink, mut report, mut delay) = (None, Report::default(), POLL_INTERVAL);
+        loop {
+            let before = cursor.clone();
+            let result = forwarder.forward_batch(&mut sink, &self.inner.name, &mut cursor).await;
+            if result.is_ok() || cursor != before {
+                (report.failing, delay) = (None, POLL_INTERVAL);
+            }
+            if let Err(error) = &result {
+                let reason = format!("{error:#}");
+                if report.record_failure(&reason) {
+                    tracing::warn!(reason, "failed to forward audit log");
+                }
+                delay = (delay * 2).min(BACKOFF_MAX);
+            }
+            match report.failing.clone() {
+                Some(failure) => self.inner.shared.audit.sink_failures().insert(forwarder.name.clone(), failure),
+                None => self.inner.shared.audit.sink_failures().remove(&forwarder.name),
+            };
+            if !matches!(result, Ok(BATCH_LINES)) {
+                sleep(delay).await;
+            }
+        }
+    }
+}
+
+impl Forwarder {
+    /// Sends the next lines after `cursor`, advances it past those that were accepted, and saves it. Returns the
+    /// number of lines sent. `sink` caches the connection between calls.
+    async fn forward_batch(&self, sink: &mut Option<Sink>, node: &str, cursor: &mut Cursor) -> anyhow::Result<usize> {
+        let sink = match sink {
+            Some(sink) => sink,
+            None => sink.insert(Sink::new(&self.config, node)?),
+        };
+        let (dir, from) = (self.dir.clone(), cursor.clone());
+        let batch = spawn_blocking(move || from.read_after(&dir, BATCH_LINES)).await?;
+        let batch = batch.context("failed to read the audit log")?;
+        let lines = Vec::from_iter(batch.iter().map(|(line, _)| serde_json::json!(line)));
+        let (mut sent, mut failure) = (0, None);
+        while sent < lines.len() && failure.is_none() {
+            match sink.send_audit_lines(self.origin, &lines[sent..]).await {
+                Ok(count) => sent += count,
+                Err(reason) => failure = Some(anyhow!(reason)),
+            }
+        }
+        if let Some((_, last)) = batch[..sent].last() {
+            cursor.clone_from(last);
+            let (last, path, reader) = (last.clone(), cursor_path(&self.dir, &self.name), self.reader.clone());
+            spawn_blocking(move || last.save(&path, &reader)).await?.context("failed to save the cursor")?;
+        }
+        failure.map_or(Ok(sent), Err)
+    }
+}
+
+/// Returns the cursor file of a sink. The name comes from another node, so it is encoded instead of used as a path.
+fn cursor_path(dir: &Path, name: &str) -> PathBuf {
+    dir.join("audit-cursors").join(format!("{}.json", hex::encode(name)))
+}
