@@ -10,6 +10,7 @@ mod figure;
 mod heal;
 mod host;
 mod latency;
+mod lists;
 mod members;
 mod outputs;
 mod report;
@@ -56,6 +57,8 @@ pub enum Scenario {
     Console,
     /// TAXII pages, webhooks, and bulk import with 100 sinks or with sealing.
     Outputs,
+    /// List throughput for restricted alerts, optionally against a baseline binary.
+    Lists,
     /// All benchmarks.
     All,
 }
@@ -79,6 +82,8 @@ pub struct Options {
     pub json: Option<PathBuf>,
     /// Parent directory of the labs; `None` uses the system temporary directory.
     pub dir: Option<PathBuf>,
+    /// The binary against which the lists benchmark compares.
+    pub baseline: Option<PathBuf>,
 }
 
 /// Samples of each figure, one per run.
@@ -153,6 +158,11 @@ impl Bench<'_> {
         if scenario.includes(Scenario::Outputs) {
             println!("outputs: TAXII, webhooks and 100 sinks with {} alerts", self.options.alerts);
             figures.extend(outputs::measure(self.corpus, self.options.alerts, self.options.dir.as_deref())?);
+        }
+        if scenario.includes(Scenario::Lists) {
+            println!("lists: {} TLP:AMBER and TLP:RED alerts", lists::ALERTS);
+            let Options { baseline, dir, .. } = self.options;
+            figures.extend(lists::measure(self.corpus, baseline.as_deref(), dir.as_deref())?);
         }
         if scenario.includes(Scenario::Heal) {
             println!(

@@ -80,6 +80,8 @@ pub struct LabConfig {
     pub parent: Option<PathBuf>,
     /// Whether the nodes run in their own process groups, so that they can outlive this process and its terminal.
     pub detached: bool,
+    /// The `vatra` binary to run; `None` uses the one that [`binary::find`] returns.
+    pub binary: Option<PathBuf>,
 }
 
 impl LabConfig {
@@ -91,6 +93,7 @@ impl LabConfig {
             topology: Topology::Full,
             parent: None,
             detached: false,
+            binary: None,
         }
     }
 
@@ -146,6 +149,9 @@ impl Lab {
     pub fn new(config: &LabConfig) -> anyhow::Result<Lab> {
         let mut lab = Lab::empty(config.members.len() * config.nodes_per_site, config.parent.as_deref())?;
         lab.detached = config.detached;
+        if let Some(binary) = &config.binary {
+            lab.binary = binary.canonicalize().with_context(|| binary.display().to_string())?;
+        }
         let federation = lab.dir().join("lab");
         let (count, base) = (config.nodes_per_site.to_string(), lab.ports.base().to_string());
         let (members, dir) = (config.members.join(","), federation.display().to_string());

@@ -54,6 +54,9 @@ struct BenchArguments {
     /// Directory for the nodes' stores (default: the system temporary directory). Its disk affects the results.
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
+    /// Another `vatra` binary, against which the lists benchmark compares this one.
+    #[arg(long, value_name = "FILE")]
+    baseline: Option<PathBuf>,
 }
 
 /// Parses the command line, exiting on a usage error.
@@ -83,6 +86,7 @@ fn main() -> ExitCode {
             alerts: arguments.alerts,
             json: arguments.json,
             dir: arguments.dir,
+            baseline: arguments.baseline,
         }),
     };
     match outcome {

@@ -101,6 +101,14 @@ pub enum Figure {
     SinksCost,
     /// Ratio of the sealed bulk import rate to the unsealed rate.
     SealedBulk,
+    /// Restricted alerts per second that one client receives when it polls the newest 100.
+    ListNewestRate,
+    /// Loss of that throughput against the baseline binary.
+    ListNewestLoss,
+    /// Restricted alerts per second that one client receives when it pages through all of them.
+    ListAllRate,
+    /// Loss of that throughput against the baseline binary.
+    ListAllLoss,
     /// Time from a console reload until the board shows alerts, with 10,000 alerts stored.
     ConsoleStart,
 }
@@ -229,6 +237,10 @@ impl Figure {
             Figure::Webhooks => ("outputs", "webhooks to one receiver", "/s", Some(AtLeast(2000.0)), None),
             Figure::SinksCost => ("outputs", "bulk import overhead of 100 sinks", "%", Some(AtMost(10.0)), None),
             Figure::SealedBulk => ("outputs", "bulk import rate, sealed / unsealed", "x", Some(AtLeast(0.8)), None),
+            Figure::ListNewestRate => ("lists", "newest 100 restricted alerts", "alerts/s", None, None),
+            Figure::ListNewestLoss => ("lists", "newest 100, loss against baseline", "%", Some(AtMost(5.0)), None),
+            Figure::ListAllRate => ("lists", "all pages of restricted alerts", "alerts/s", None, None),
+            Figure::ListAllLoss => ("lists", "all pages, loss against baseline", "%", Some(AtMost(5.0)), None),
             Figure::OpenConsole => ("console", "node CPU for an open console", "% of a core", Some(AtMost(0.5)), None),
             Figure::ConsoleStart => {
                 ("console", "reload -> board shown, 10,000 alerts", "ms", Some(AtMost(1_000.0)), None)
