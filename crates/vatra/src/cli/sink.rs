@@ -37,7 +37,8 @@ pub(crate) struct AddArgs {
     #[arg(long)]
     url: String,
     /// Most restrictive TLP label that the sink receives.
-    #[arg(long, default_value = "green", default_value_if("audit", "true", "red"), value_parser = enum_parser(Tlp::ALL, Tlp::as_str))]
+    #[arg(long, default_value = "green", default_value_if("audit", "true", "red"))]
+    #[arg(value_parser = enum_parser(Tlp::ALL, Tlp::as_str))]
     tlp: Tlp,
     /// Send the full contents of sealed and large records, instead of only a reference.
     #[arg(long)]

@@ -151,7 +151,6 @@ fn full_queue_affects_only_its_actor() {
     fixture.push("token other", "healLinks", "done", &["now"], None);
     let lines = fixture.take();
     assert!(lines.len() <= QUEUED_BYTES_MAX / LINE_BYTES);
-    assert!(
-        matches!(&lines[..], [.., other, summary] if other == "token other healLinks now" && summary.ends_with("(queue full)"))
-    );
+    assert_eq!(lines[lines.len() - 2], "token other healLinks now");
+    assert!(lines[lines.len() - 1].ends_with("(queue full)"));
 }
