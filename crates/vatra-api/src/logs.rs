@@ -31,6 +31,8 @@ pub struct LogHead {
     pub name: String,
     /// Member that runs that node.
     pub member: MemberCode,
+    /// Certificate of that node, in base64.
+    pub certificate: String,
     /// Store incarnation in which the log was written.
     #[serde(serialize_with = "incarnation_hex")]
     #[schemars(with = "String", regex(pattern = "^[0-9a-f]{16}$"))]

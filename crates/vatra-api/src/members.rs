@@ -54,6 +54,8 @@ pub struct NodeStatus {
     pub node: NodeKey,
     /// Node name.
     pub name: String,
+    /// Certificate of the node, in base64.
+    pub certificate: Option<String>,
     /// Reachability of the node.
     pub reachability: Reachability,
     /// Start of the current reachability state. Null if the node has not been seen since the process started.

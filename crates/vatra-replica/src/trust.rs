@@ -194,6 +194,12 @@ impl Trust {
         self.nodes.get(key).map(|known| known.signed.certificate())
     }
 
+    /// Returns the certificate of an admitted node, with its signature.
+    #[must_use]
+    pub fn signed_certificate(&self, key: &NodeKey) -> Option<&SignedCertificate> {
+        self.nodes.get(key).map(|known| &known.signed)
+    }
+
     /// Returns the member of an admitted node.
     #[must_use]
     pub fn member(&self, key: &NodeKey) -> Option<MemberCode> {

@@ -501,8 +501,7 @@ impl Service for Node {
     }
 
     async fn logs(&self, query: LogsQuery) -> Result<Vec<LogHead>, ServiceError> {
-        let (log, hash) = (LogId([5; 16]), EntryHash([6; 32]));
-        let seq = query.entry.map_or(Seq(1), |(_, seq)| seq);
+        let (log, seq) = (LogId([5; 16]), query.entry.map_or(Seq(1), |(_, seq)| seq));
         if query.entry.is_some_and(|(requested, seq)| requested != log || seq > Seq(1)) {
             return Err(ServiceError::new(ServiceErrorKind::NotFound, "entry not found").with_field("seq"));
         }
@@ -511,9 +510,10 @@ impl Service for Node {
             node: origin().node,
             name: "kyiv-1".to_owned(),
             member: member("UA"),
+            certificate: String::new(),
             incarnation: Incarnation(255),
             entries: 2,
-            last: Some(LogEntry { seq, hash }),
+            last: Some(LogEntry { seq, hash: EntryHash([6; 32]) }),
             ended: None,
         };
         Ok([head].into_iter().filter(|head| query.node.is_none_or(|node| node == head.node)).collect())

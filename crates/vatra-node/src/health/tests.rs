@@ -36,6 +36,7 @@ fn node(name: &str, key: NodeKey, reachability: Reachability) -> NodeStatus {
     NodeStatus {
         node: key,
         name: name.to_owned(),
+        certificate: None,
         reachability,
         since: Some(ago(90_000)),
         reason: None,

@@ -1,6 +1,8 @@
 //! API queries for the height and last entry of each stored log.
 
 use anyhow::Context;
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
 use vatra_api::{LogEntry, LogHead, LogsQuery, ServiceError, ServiceErrorKind};
 use vatra_model::certificate::SignedCertificate;
 use vatra_model::{EntryHash, LogId, Seq};
@@ -61,6 +63,7 @@ fn head(inner: &Inner, status: &LogStatus, entry: Option<(LogId, Seq)>) -> anyho
         node: status.origin,
         name: signed.certificate().node.clone(),
         member: status.member,
+        certificate: BASE64_STANDARD.encode(&descriptor.certificate),
         incarnation: descriptor.incarnation,
         entries: status.head.height,
         last,

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError};
 
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
 use vatra_api::{
     ForkStatus, LinkState, LinkStatus, MemberStatus, NodeStatus, QuarantineStatus, Reachability, ReplicationLag,
 };
@@ -60,6 +62,7 @@ impl NodeService {
             let status = NodeStatus {
                 node,
                 name: certificate.node.clone(),
+                certificate: trust.signed_certificate(&node).map(|signed| BASE64_STANDARD.encode(signed.encode())),
                 reachability,
                 since: match reachability {
                     Reachability::Own => Some(self.inner.started.wall),
@@ -161,6 +164,7 @@ mod tests {
         NodeStatus {
             node: NodeKey([1; 32]),
             name: "lt-1".to_owned(),
+            certificate: None,
             reachability,
             since: since.map(WallMs),
             reason: reason.map(str::to_owned),

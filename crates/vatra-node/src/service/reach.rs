@@ -121,6 +121,7 @@ mod tests {
         NodeStatus {
             node: NODE,
             name: "lt-1".to_owned(),
+            certificate: None,
             reachability,
             since: None,
             reason: None,
