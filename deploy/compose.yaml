@@ -19,6 +19,7 @@ x-common: &common
   cap_drop: [ALL]
   security_opt: [no-new-privileges]
   mem_limit: 256m
+  ulimits: {core: 0}
   volumes: [lab:/var/lib/vatra]
 
 x-node: &node
