@@ -21,7 +21,6 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use vatra_api::AuditEvent;
 use vatra_model::WallMs;
-use vatra_store::inherit_owner;
 
 pub(crate) use self::cursor::Cursor;
 pub(crate) use self::queue::{Disclosure, Reads};
@@ -157,7 +156,7 @@ impl Appender {
         let path = self.dir.join("audit");
         match fs::DirBuilder::new().mode(0o700).create(&path) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-            created => created.and_then(|()| inherit_owner(&path))?,
+            created => created?,
         }
         let audit_dir = File::open(&path)?;
         // The lock is released when the handle is dropped. It must cover both reading the last line and appending, or
@@ -204,9 +203,6 @@ impl Appender {
             }
         }
         let mut file = open(&path)?;
-        if is_new {
-            inherit_owner(&path)?;
-        }
         let length = file.metadata()?.len();
         let written = file.write_all(&bytes).and_then(|()| {
             // The record of a rotation must be durable before its file is deleted.

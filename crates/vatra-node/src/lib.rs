@@ -10,6 +10,7 @@
 //! - [`maintenance`] works on the store of a stopped node: backup, restore, consistency checks and repair.
 //! - [`health`] contains the rules of `vatra doctor` and the Prometheus metrics.
 //! - [`audit`] reads and appends to the hash-chained audit log.
+//! - [`privileges`] switches from root to the node's user, and disables core dumps.
 //!
 //! # Call sequence
 //!
@@ -45,6 +46,7 @@ pub mod config;
 pub mod core;
 pub mod health;
 pub mod maintenance;
+pub mod privileges;
 mod run;
 mod runtime;
 mod service;

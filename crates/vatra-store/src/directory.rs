@@ -16,9 +16,8 @@ use thiserror::Error;
 
 pub(crate) use self::lock::Locks;
 use self::lock::lock;
-use crate::durable_file;
+use crate::durable_file::{self, create_private_dir};
 use crate::engine::{EngineError, EngineKind};
-use crate::owner::create_private_dir;
 
 /// The on-disk format version that this version writes.
 pub const FORMAT_VERSION: u32 = 3;

@@ -1,11 +1,9 @@
 //! Atomic replacement of small files. After a power failure, a file has either its old or its new content.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-
-use crate::owner::{inherit_owner, parent};
 
 /// Atomically replaces the file at `path`, and returns once the new content is durable.
 ///
@@ -25,9 +23,16 @@ pub fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
     file.write_all(content)?;
     file.sync_all()?;
     drop(file);
-    inherit_owner(&temporary)?;
     fs::rename(&temporary, path)?;
     sync_parent(path)
+}
+
+/// Creates `dir` and any missing parents with mode `0700`. Existing directories are unchanged.
+///
+/// # Errors
+/// Returns any file system error.
+pub fn create_private_dir(dir: &Path) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(dir)
 }
 
 /// Calls fsync on a directory, which makes its entries durable.
@@ -37,7 +42,7 @@ pub(crate) fn sync_directory(directory: &Path) -> io::Result<()> {
 
 /// Calls fsync on the parent of `path`, which makes the directory entry of `path` durable.
 pub(crate) fn sync_parent(path: &Path) -> io::Result<()> {
-    sync_directory(parent(path))
+    sync_directory(path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new(".")))
 }
 
 fn temporary(path: &Path) -> PathBuf {

@@ -31,6 +31,7 @@ mod node;
 mod node_keys;
 mod peer;
 mod print;
+mod privileges;
 mod reload;
 mod sealing_keys;
 mod shell;
@@ -147,6 +148,14 @@ fn command() -> clap::Command {
 pub(crate) fn main() -> ExitCode {
     let mut command = command();
     let matches = command.get_matches_mut();
+    // Keys, tokens and decrypted alerts must not end up in a core dump.
+    if let Err(error) = vatra_node::privileges::disable_core_dumps() {
+        print::warning(&format!("failed to disable core dumps: {error}"));
+    }
+    let matches = match privileges::switch_user(matches) {
+        Ok(matches) => matches,
+        Err(error) => return exit::report(&error).into(),
+    };
     let code = run(Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()))
         .unwrap_or_else(|error| exit::report(&hints::name_options(error, &command, &matches)).into());
     audit::record_command(&matches, code);

@@ -11,9 +11,12 @@ mod member;
 pub(crate) mod passphrase;
 mod signing_log;
 
+use std::path::Path;
+
+use vatra_node::config::keys::write_new;
+use vatra_node::privileges::as_owner;
 use vatra_store::replace_file;
 
-pub(crate) use self::charter_changes::describe_revocation;
 pub(crate) use self::charter_draft::{CharterDraft, is_draft};
 pub(crate) use self::charter_file::{current_charter, install_charter, write_charter};
 pub(crate) use self::lab::{LabPlan, Topology};
@@ -21,6 +24,16 @@ pub(crate) use self::member::is_request;
 pub(crate) use self::member::{MemberKeys, PublicMember, fingerprint_of};
 pub(crate) use self::signing_log::record_signature;
 use vatra_node::config::directory::{create_private_dir, ensure_absent, lock_files};
+
+/// Writes a new, world-readable file at a path that the operator named. Fails if the file exists.
+pub(crate) fn write_public(path: &Path, bytes: &[u8]) -> anyhow::Result<()> {
+    as_owner(path, || write_new(path, bytes, 0o644))
+}
+
+/// Reads a file that the operator named. Fails if it is larger than `bytes_max` bytes.
+fn read_named(path: &Path, bytes_max: usize) -> anyhow::Result<Vec<u8>> {
+    as_owner(path, || vatra_node::config::read_file(path, bytes_max))
+}
 
 #[cfg(test)]
 mod tests;

@@ -12,7 +12,6 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 use vatra_model::Secret;
 use vatra_seal::passphrase;
-use vatra_store::inherit_owner;
 
 /// Maximum number of bytes read from a key file.
 const KEY_FILE_BYTES_MAX: u64 = 4096;
@@ -241,8 +240,7 @@ pub fn write_new(path: &Path, bytes: &[u8], mode: u32) -> Result<(), KeyError> {
     let opened = OpenOptions::new().write(true).create_new(true).mode(mode).open(path);
     let written = opened.and_then(|mut file| {
         file.write_all(bytes)?;
-        file.sync_all()?;
-        inherit_owner(path)
+        file.sync_all()
     });
     written.map_err(|source| match source.kind() {
         io::ErrorKind::AlreadyExists => KeyError::Exists { path: path.to_owned() },

@@ -8,6 +8,7 @@ mod repair;
 
 use std::fs;
 use std::io;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
@@ -18,15 +19,18 @@ use vatra_model::charter::Charter;
 use vatra_model::{MemberCode, NodeKey, WallMs};
 use vatra_projection::incarnations::IncarnationRequest;
 use vatra_projection::rows::current_incarnation;
-use vatra_store::{Commit, MetaKey, OpenError, Reader, StoreLock, chown_like, inherit_owner};
+use vatra_store::{Commit, MetaKey, OpenError, Reader, StoreLock, create_private_dir};
 
+use self::files::Location::{Configured, Named};
 use self::files::{
     FileChecksum, copy_store, display_path, exchange, finalize_store, remove_dir, sibling_path, sync, sync_parent,
 };
 pub use self::repair::{RepairOutcome, StoreOwner, rebuild, repair};
 pub(crate) use self::repair::{check_space, earlier_repair};
+use crate::config::directory::ensure_absent;
 use crate::config::{CONFIG_FILE, ConfigFile, NodeConfig, read_file};
 use crate::core::boot::{self, restore_logs};
+use crate::privileges::as_owner;
 
 /// File name of a backup's manifest.
 pub(super) const MANIFEST_FILE: &str = "backup.json";
@@ -114,20 +118,20 @@ pub fn back_up(config: &NodeConfig, to: &Path, now: WallMs) -> anyhow::Result<Ma
 }
 
 fn back_up_from(config: &NodeConfig, store: &Path, to: &Path, now: WallMs) -> anyhow::Result<Manifest> {
-    ensure!(
-        !to.try_exists().with_context(|| display_path(to))?,
-        "{} already exists; nothing was written",
-        to.display()
-    );
-    let copied = copy_store(store, &to.join(BACKUP_STORE)).and_then(|_| verify_copy(config, &to.join(BACKUP_STORE)));
-    let files = match copied {
-        Ok(files) => files,
-        Err(error) => {
-            // Delete the copy, so that it is not mistaken for a usable backup.
-            let _ = fs::remove_dir_all(to);
-            return Err(error);
+    // Create the directory exclusively, so that nobody else can have prepared it.
+    as_owner(to, || {
+        to.parent().map_or(Ok(()), create_private_dir).with_context(|| display_path(to))?;
+        match fs::DirBuilder::new().mode(0o700).create(to) {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
+                bail!("{} already exists; nothing was written", to.display())
+            }
+            created => created.with_context(|| display_path(to)),
         }
-    };
+    })?;
+    let copy = to.join(BACKUP_STORE);
+    let copied = copy_store(Configured(store), Named(&copy)).and_then(|_| as_owner(to, || verify_copy(config, &copy)));
+    // Delete a failed copy, so that it is not mistaken for a usable backup.
+    let files = copied.inspect_err(|_| drop(as_owner(to, || fs::remove_dir_all(to))))?;
     let manifest = Manifest {
         version: MANIFEST_VERSION,
         node: hex::encode(config.certificate.certificate().key.0),
@@ -139,10 +143,10 @@ fn back_up_from(config: &NodeConfig, store: &Path, to: &Path, now: WallMs) -> an
     };
     // Write the manifest last: its presence marks the backup as complete.
     let path = to.join(MANIFEST_FILE);
-    fs::write(&path, serde_json::to_vec_pretty(&manifest)?).with_context(|| display_path(&path))?;
-    inherit_owner(to).with_context(|| display_path(to))?;
-    sync(&path)?;
-    sync(to)?;
+    as_owner(to, || {
+        fs::write(&path, serde_json::to_vec_pretty(&manifest)?).with_context(|| display_path(&path))?;
+        sync(&path).and_then(|()| sync(to))
+    })?;
     Ok(manifest)
 }
 
@@ -181,16 +185,16 @@ fn without_copy_path(error: &anyhow::Error, copy: &Path) -> anyhow::Error {
 pub fn restore(config: &NodeConfig, from: &Path, now: WallMs) -> anyhow::Result<Restoration> {
     let store_path = &config.store.path;
     let lock = StoreLock::acquire(store_path).context("stop the node first")?;
-    let source = find_store(from)?;
-    let (mine, theirs) =
-        (store_path.canonicalize().ok(), source.canonicalize().with_context(|| display_path(&source))?);
-    ensure!(mine.as_ref() != Some(&theirs), "{} is the node's own store", source.display());
-    let _source_lock = self::lock(&source)?;
-    check_declared_owner(config, from)?;
+    let source = as_owner(from, || find_store(from))?;
+    let identity = |store: &Path| fs::metadata(store).map(|found| (found.dev(), found.ino()));
+    let theirs = as_owner(&source, || identity(&source).with_context(|| display_path(&source)))?;
+    ensure!(identity(store_path).ok() != Some(theirs), "{} is the node's own store", source.display());
+    let _source_lock = as_owner(&source, || self::lock(&source))?;
+    as_owner(from, || check_declared_owner(config, from))?;
     let staged = sibling_path(store_path, "restoring");
     remove_dir(&staged)?;
-    let prepared = copy_store(&source, &staged).and_then(|files| {
-        check_manifest(config, from, &files)?;
+    let prepared = copy_store(Named(&source), Configured(&staged)).and_then(|files| {
+        as_owner(from, || check_manifest(config, from, &files))?;
         prepare(config, &staged, IncarnationRequest::Restored, check_store_owner)
     });
     let entries = match prepared {
@@ -203,7 +207,6 @@ pub fn restore(config: &NodeConfig, from: &Path, now: WallMs) -> anyhow::Result<
             return Err(without_copy_path(&error, &staged).context(format!("{message}{remedy}")));
         }
     };
-    chown_like(&staged, &config.dir).with_context(|| display_path(&staged))?;
     let kept = exchange(store_path, &staged, &sibling_path(store_path, &format!("before-restore-{}", now.0)))?;
     drop(lock);
     Ok(Restoration { kept, entries })
@@ -218,30 +221,22 @@ pub fn restore(config: &NodeConfig, from: &Path, now: WallMs) -> anyhow::Result<
 /// Fails if the source node is running or has no store, or on an I/O error. No store is left at the destination.
 pub fn clone_store(source: &NodeConfig, store: &Path) -> anyhow::Result<(Charter, u64)> {
     let _lock = lock(&source.store.path)?;
-    ensure!(
-        !store.try_exists().with_context(|| display_path(store))?,
-        "{} already exists; nothing was written",
-        store.display()
-    );
     let staged = sibling_path(store, "cloning");
-    remove_dir(&staged)?;
+    as_owner(&staged, || ensure_absent(&[store.to_owned()]).and_then(|()| remove_dir(&staged)))?;
     let mut charter = source.charter.clone();
-    let prepared = copy_store(&source.store.path, &staged).and_then(|_| {
-        prepare(source, &staged, IncarnationRequest::Cloned, |_, reader| {
-            charter = boot::newest_charter(reader, &source.charter)?;
-            Ok(())
+    let prepared = copy_store(Configured(&source.store.path), Named(&staged)).and_then(|_| {
+        as_owner(&staged, || {
+            prepare(source, &staged, IncarnationRequest::Cloned, |_, reader| {
+                charter = boot::newest_charter(reader, &source.charter)?;
+                Ok(())
+            })
         })
     });
-    let entries = match prepared {
-        Ok(entries) => entries,
-        Err(error) => {
-            let _ = fs::remove_dir_all(&staged);
-            return Err(error);
-        }
-    };
-    inherit_owner(&staged).with_context(|| display_path(&staged))?;
-    fs::rename(&staged, store).with_context(|| display_path(store))?;
-    sync_parent(store)?;
+    let entries = prepared.inspect_err(|_| drop(as_owner(&staged, || fs::remove_dir_all(&staged))))?;
+    as_owner(&staged, || {
+        fs::rename(&staged, store).with_context(|| display_path(store))?;
+        sync_parent(store)
+    })?;
     Ok((charter, entries))
 }
 
@@ -356,6 +351,12 @@ fn read_manifest(from: &Path) -> anyhow::Result<Option<Manifest>> {
 fn find_store(from: &Path) -> anyhow::Result<PathBuf> {
     for store in [from.to_owned(), from.join(BACKUP_STORE)] {
         if store.join("FORMAT").try_exists().with_context(|| display_path(&store))? {
+            // In a copy of a node directory, the node's user may have chosen the target of such a link.
+            ensure!(
+                store == from || !store.is_symlink(),
+                "{} is a symbolic link; pass the store directory itself to --from",
+                store.display()
+            );
             return Ok(store);
         }
     }

@@ -122,6 +122,7 @@ fn repair(config: &NodeConfig) -> bool {
 
 /// Re-executes the current binary with the repair flag set. Returns only on failure.
 pub(super) fn restart_for_repair() -> anyhow::Error {
-    let error = Command::new("/proc/self/exe").args(std::env::args_os().skip(1)).env(REPAIR_ENV_VAR, "1").exec();
+    let arguments = std::env::args_os().skip(1).map(|argument| crate::privileges::alias(argument.as_ref()));
+    let error = Command::new("/proc/self/exe").args(arguments).env(REPAIR_ENV_VAR, "1").exec();
     anyhow!(error).context("failed to restart the node to rebuild its store; run `vatra fsck --repair`")
 }

@@ -6,7 +6,6 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use super::{OpenError, io_error};
-use crate::owner::inherit_owner;
 
 /// The locked directory and, if it exists, the locked `LOCK` file.
 pub(crate) type Locks = (File, Option<File>);
@@ -56,11 +55,11 @@ fn open_lock_file(path: &Path) -> io::Result<Option<File>> {
     const OWNER_ONLY: u32 = 0o600;
     let mut options = fs::OpenOptions::new();
     options.read(true).write(true).create(true).truncate(false).mode(OWNER_ONLY);
-    options.open(path).and_then(|file| inherit_owner(path).map(|()| Some(file))).or_else(|error| {
-        match File::open(path) {
-            Ok(file) => Ok(Some(file)),
-            Err(missing) if missing.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(_) => Err(error),
-        }
+    // The file is truncated, and root may be locking a copy of a store that contains links made by the node's user.
+    options.custom_flags(rustix::fs::OFlags::NOFOLLOW.bits().cast_signed());
+    options.open(path).map(Some).or_else(|error| match File::open(path) {
+        Ok(file) => Ok(Some(file)),
+        Err(missing) if missing.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(_) => Err(error),
     })
 }

@@ -12,6 +12,7 @@ use clap::{ArgMatches, Subcommand};
 use serde_json::json;
 use vatra_api::AuditEvent;
 use vatra_node::audit::{self, Verdict, Verifier};
+use vatra_node::privileges;
 
 use super::exit::{Exit, usage};
 use super::input;
@@ -41,7 +42,11 @@ fn for_each_line(
     mut each: impl FnMut(&[u8]) -> io::Result<()>,
 ) -> anyhow::Result<()> {
     let files = match (file, &target.dir) {
-        (Some(file), _) => vec![file],
+        (Some(file), _) => {
+            return privileges::as_owner(&file, || {
+                audit::read(&file, &mut each).with_context(|| file.display().to_string())
+            });
+        }
         (None, Some(dir)) => {
             audit::files(dir).with_context(|| format!("failed to list the audit log files in {}", dir.display()))?
         }
@@ -116,16 +121,20 @@ pub(super) fn record_command(mut matches: &ArgMatches, code: ExitCode) {
         "failed"
     };
     let act = [AuditEvent {
-        actor: format!("user {name}uid {}", rustix::process::getuid().as_raw()),
+        actor: format!("user {name}uid {}", privileges::operator_uid()),
         action: words.join(" "),
         outcome,
         subjects,
     }];
     let cloned = ["from", "to"].into_iter().filter(|_| words == ["node", "clone"]);
     let dirs = ["dir", "member", "out"].into_iter().chain(cloned).flat_map(values).map(Path::new);
-    for dir in BTreeSet::from_iter(dirs.filter(|dir| dir.join("node.toml").exists() || dir.join("root.key").exists())) {
-        if let Err(error) = audit::append(dir, input::now(), &act, true) {
-            print::warning(&format!("failed to record this command in the audit log in {}: {error}", dir.display()));
+    for dir in BTreeSet::from_iter(dirs.map(privileges::alias)) {
+        let append = || match dir.join("node.toml").exists() || dir.join("root.key").exists() {
+            true => audit::append(&dir, input::now(), &act, true),
+            false => Ok(()),
+        };
+        if let Err(error) = privileges::as_node_user(&dir, append) {
+            print::warning(&format!("failed to record this command in the audit log in {}: {error:#}", dir.display()));
         }
     }
 }

@@ -12,6 +12,7 @@ use vatra_model::certificate::SignedCertificate;
 use vatra_node::config::directory::{NodePlan, PeerAddition, add_peers};
 use vatra_node::config::{NodeConfig, sealing};
 use vatra_node::maintenance;
+use vatra_node::privileges::as_owner;
 use vatra_store::{OpenError, StoreLock};
 
 use super::exit::Exit;
@@ -129,11 +130,14 @@ pub(crate) fn clone(args: &CloneArgs, out: &mut Printer) -> anyhow::Result<Exit>
     // A wildcard address does not conflict if the new node runs on another host.
     let is_taken = args.mesh == source.mesh.listen && !args.mesh.ip().is_unspecified();
     anyhow::ensure!(!is_taken, "--mesh {}: the source node listens on this address; choose another", args.mesh);
-    plan.check(&args.to)?;
+    as_owner(&args.to, || plan.check(&args.to))?;
     let (charter, entries) = maintenance::clone_store(&source, &args.to.join("store"))?;
     plan.charter = Some(charter.encode());
-    let certificate = plan.create(&args.to, (member.public.code, &member.root), input::now())?;
-    sealing::add(&args.to, &sealing::node_keys(&source.dir)?)?;
+    let sealing_keys = sealing::node_keys(&source.dir)?;
+    let certificate = as_owner(&args.to, || {
+        let certificate = plan.create(&args.to, (member.public.code, &member.root), input::now())?;
+        sealing::add(&args.to, &sealing_keys).map(|()| certificate)
+    })?;
     let peered = configure_peers(args, &source, &certificate)?;
     let key = certificate.certificate().key;
     if out.is_json() {
@@ -174,6 +178,6 @@ fn configure_peers(args: &CloneArgs, source: &NodeConfig, certificate: &SignedCe
         let new = PeerAddition { certificate: certificate.clone(), address: args.mesh.into(), dial: true };
         add_peers(&args.from, &[new])?;
     }
-    add_peers(&args.to, &peers)?;
+    as_owner(&args.to, || add_peers(&args.to, &peers))?;
     Ok(both)
 }

@@ -1,27 +1,30 @@
 //! `vatra charter`: drafts charter epochs, signs copies of a draft and merges the signatures.
 //!
 //! All subcommands work offline except `revoke`, which queries a node for the heights of the revoked key's logs.
+//! If a node is selected, a draft is also compared with that node before it is displayed.
 
 mod found;
+mod review;
 mod revoke;
+mod sign;
 
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
-use vatra_model::charter::{CharterMember, MemberRole, Retention, Revocation};
-use vatra_model::{Audience, EntryHash, LogId, MemberCode, Seq};
-use vatra_node::config::keys::write_new;
-use vatra_node::config::read_charter;
+use vatra_model::certificate::NodeCertificate;
+use vatra_model::charter::{CharterMember, MemberRole, Retention, Revocation, SignedEpoch};
+use vatra_model::{Audience, MemberCode};
 
+use self::review::{Review, Witness};
 use super::exit::{Exit, usage};
+use super::input::read_charter;
 use super::print::{self, Printer};
 use super::reload;
 use super::target::Target;
-use crate::founding::charter_changes::describe_retention;
+use crate::founding::charter_changes::{describe_retention, describe_revocation, log_ends, revoked_nodes};
 use crate::founding::{
-    CharterDraft, MemberKeys, PublicMember, current_charter, describe_revocation, fingerprint_of, install_charter,
-    is_draft, is_request, record_signature,
+    CharterDraft, PublicMember, current_charter, fingerprint_of, install_charter, is_draft, is_request, write_public,
 };
 
 pub(super) use self::revoke::{RevocationPlan, RevokedNode, plan_revocation};
@@ -58,8 +61,8 @@ pub(crate) enum CharterCommand {
     },
     /// Revoke a node key in a draft (queries a running node for the last valid entries).
     Revoke(revoke::RevokeArgs),
-    /// Sign a draft with a member's root key.
-    Sign(SignArgs),
+    /// Display a draft and sign it with a member's root key.
+    Sign(sign::SignArgs),
     /// Verify a charter or draft, merge signed copies of a draft, and install the result.
     Verify(VerifyArgs),
     /// Show a charter, draft or join request, or the current charter of the node in --dir.
@@ -103,19 +106,6 @@ pub(crate) struct RemoveArgs {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct SignArgs {
-    /// Charter draft file, to which the signature is added.
-    draft: PathBuf,
-    /// Key directory of the signing member (contains root.key).
-    #[arg(long, value_name = "DIR")]
-    member: PathBuf,
-    /// Sign even if the member has signed a different draft of this epoch. Use only if all members have abandoned that
-    /// draft.
-    #[arg(long)]
-    force: bool,
-}
-
-#[derive(Debug, Args)]
 #[command(
     after_help = "With --dir, a draft that has enough signatures is installed on that node, which replicates it to the others."
 )]
@@ -141,15 +131,15 @@ pub(crate) fn run(command: CharterCommand, target: &Target, out: &mut Printer) -
     match command {
         CharterCommand::Found(args) => found::run(&args, out),
         CharterCommand::New(args) => new(&args, target, out),
-        CharterCommand::Add(args) => add(&args, out),
-        CharterCommand::Remove(args) => remove(&args, out),
+        CharterCommand::Add(args) => add(&args, target, out),
+        CharterCommand::Remove(args) => remove(&args, target, out),
         CharterCommand::Revoke(args) => revoke::run(&args, target, out),
         CharterCommand::Group { draft: path, name, members } => {
             let mut draft = CharterDraft::read(&path)?;
             let members = (!members.is_empty()).then(|| Audience::try_from(members)).transpose()?;
             draft.set_group(name.trim_start_matches('@'), members)?;
             draft.replace(&path)?;
-            print_draft(&draft, out)
+            print_draft(&draft, target, out)
         }
         CharterCommand::Retention { draft: path, time, mut waive } => {
             let mut draft = CharterDraft::read(&path)?;
@@ -158,9 +148,9 @@ pub(crate) fn run(command: CharterCommand, target: &Target, out: &mut Printer) -
                 time.map(|time| Retention { seconds: time.as_secs().try_into().unwrap_or(u32::MAX), waived: waive }),
             )?;
             draft.replace(&path)?;
-            print_draft(&draft, out)
+            print_draft(&draft, target, out)
         }
-        CharterCommand::Sign(args) => sign(&args, out),
+        CharterCommand::Sign(args) => sign::run(&args, target, out),
         CharterCommand::Verify(args) => verify(&args, target, out),
         CharterCommand::Show(args) => show(&args, target, out),
     }
@@ -187,40 +177,24 @@ fn new(args: &NewArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exi
              charter sign {0} --member KEYS` and returns it to you",
         args.out.display()
     ));
-    print_draft(&draft, out)
+    print_draft(&draft, target, out)
 }
 
-fn add(args: &AddArgs, out: &mut Printer) -> anyhow::Result<Exit> {
+fn add(args: &AddArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let mut draft = CharterDraft::read(&args.draft)?;
     let role = if args.observer { MemberRole::Observer } else { MemberRole::Member };
     for path in &args.members {
         draft.add(&PublicMember::read(path)?, role)?;
     }
     draft.replace(&args.draft)?;
-    print_draft(&draft, out)
+    print_draft(&draft, target, out)
 }
 
-fn remove(args: &RemoveArgs, out: &mut Printer) -> anyhow::Result<Exit> {
+fn remove(args: &RemoveArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let mut draft = CharterDraft::read(&args.draft)?;
     draft.remove(args.code)?;
     draft.replace(&args.draft)?;
-    print_draft(&draft, out)
-}
-
-fn sign(args: &SignArgs, out: &mut Printer) -> anyhow::Result<Exit> {
-    let mut draft = CharterDraft::read(&args.draft)?;
-    let member = MemberKeys::load(&args.member)?;
-    let votes = draft.sign(&member)?;
-    // Record the signature before saving the draft: this step fails if the member has signed a different draft.
-    record_signature(&args.member, &draft.to_sign()?, args.force)?;
-    draft.replace(&args.draft)?;
-    if out.is_json() {
-        out.json(&json!({"epoch": draft.epoch_number(), "have": votes.have, "need": votes.need}))?;
-    } else {
-        print_changes(&draft, out)?;
-        out.line(&format!("{} signed epoch {}: {votes}", member.public.code, draft.epoch_number()))?;
-    }
-    Ok(Exit::Success)
+    print_draft(&draft, target, out)
 }
 
 fn verify(args: &VerifyArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
@@ -235,7 +209,7 @@ fn verify(args: &VerifyArgs, target: &Target, out: &mut Printer) -> anyhow::Resu
     if out.is_json() {
         out.json(&json!({"epoch": current.epoch, "federation": current.federation, "holds": true}))?;
     } else {
-        let name = print::sanitize(&current.federation);
+        let name = escape(&current.federation);
         out.line(&format!("charter of {name} is valid: {} epochs, each with enough signatures", current.epoch))?;
     }
     Ok(Exit::Success)
@@ -256,7 +230,7 @@ fn verify_draft(args: &VerifyArgs, target: &Target, out: &mut Printer) -> anyhow
         Err(error) => return Err(error),
     };
     if let Some(path) = &args.out {
-        write_new(path, &charter.encode(), 0o644)?;
+        write_public(path, &charter.encode())?;
     }
     let mut exit = Exit::Success;
     if let Some(dir) = &target.dir {
@@ -284,7 +258,7 @@ fn verify_draft(args: &VerifyArgs, target: &Target, out: &mut Printer) -> anyhow
 fn show(args: &ShowArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let charter = match &args.file {
         Some(file) if is_request(file)? => return show_request(&PublicMember::read(file)?, out),
-        Some(file) if is_draft(file)? => return print_draft(&CharterDraft::read(file)?, out),
+        Some(file) if is_draft(file)? => return print_draft(&CharterDraft::read(file)?, target, out),
         Some(file) => read_charter(file)?,
         None => {
             let dir = target
@@ -294,24 +268,34 @@ fn show(args: &ShowArgs, target: &Target, out: &mut Printer) -> anyhow::Result<E
             current_charter(dir)?
         }
     };
-    let current = charter.current();
+    let (current, revocations) = (charter.current(), charter.revocations());
+    let known = if revocations.is_empty() { Vec::new() } else { Witness::query(target).certificates };
+    let verified = known.iter().filter(|signed| charter.admit_log(signed).is_ok());
+    let certificates: Vec<NodeCertificate> = verified.map(|signed| signed.certificate().clone()).collect();
     if out.is_json() {
         out.json(&json!({
             "federation": current.federation, "epoch": current.epoch, "draft": false,
             "hash": hex::encode(charter.hash()), "founding_hash": hex::encode(charter.founding_hash()),
-            "members": members_json(&current.members), "revoked": revoked_json(&charter.revocations()),
+            "members": members_json(&current.members), "revoked": revoked_json(&revocations, &certificates),
             "groups": current.groups, "retention": current.retention,
         }))?;
         return Ok(Exit::Success);
     }
-    let name = print::sanitize(&current.federation);
+    let name = escape(&current.federation);
     out.line(&format!("charter of {name}, epoch {}, hash {}", current.epoch, hex::encode(charter.hash())))?;
     for (name, members) in &current.groups {
         out.line(&format!("group @{name}: {members}"))?;
     }
-    out.line(&describe_retention(current))?;
+    out.line(&describe_retention(current.retention.as_ref()))?;
     print_members(&current.members, out)?;
-    print_revoked(&charter.revocations(), out)?;
+    let own = charter.own_revocations_for_epoch();
+    for revocation in &revocations {
+        out.line(&describe_revocation(revocation, &certificates))?;
+        // Like a certificate, this name is a statement about the member's own node, signed with its root key.
+        if let Some(member) = revocation.only_of.filter(|_| own.contains(revocation)) {
+            out.line(&format!("  {member} itself signed this revocation, and calls the node {:?}", revocation.name))?;
+        }
+    }
     Ok(Exit::Success)
 }
 
@@ -325,45 +309,60 @@ fn show_request(member: &PublicMember, out: &mut Printer) -> anyhow::Result<Exit
         }))?;
         return Ok(Exit::Success);
     }
-    out.line(&format!("join request from {}: {}", member.code, print::sanitize(&member.name)))?;
+    out.line(&format!("join request from {}: {}", member.code, escape(&member.name)))?;
     out.line(&format!("fingerprint  {fingerprint}"))?;
-    out.line(&format!("addresses    {}", print::sanitize(&member.addresses.join(", "))))?;
+    out.line(&format!("addresses    {}", escape(&member.addresses.join(", "))))?;
     print::hint("admit this member only after confirming the fingerprint by telephone");
     Ok(Exit::Success)
 }
 
-fn print_draft(draft: &CharterDraft, out: &mut Printer) -> anyhow::Result<Exit> {
-    // Votes are undefined until the draft has at least one full member.
-    let votes = if draft.members().iter().any(|member| member.role == MemberRole::Member) {
-        Some(draft.votes()?)
-    } else {
-        None
-    };
+fn print_draft(draft: &CharterDraft, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
+    let review = Review::of(draft, target);
     if out.is_json() {
+        let signed = signable(draft)?;
+        let votes = signed.as_ref().map(|_| draft.votes()).transpose()?;
         out.json(&json!({
             "federation": draft.federation(), "epoch": draft.epoch_number(), "draft": true,
-            "members": members_json(draft.members()), "revoked": revoked_json(draft.revocations()),
-            "changes": draft.changes(),
+            "hash": signed.map(|signed| hex::encode(signed.hash())),
+            "previous_hash": draft.previous().map(|previous| hex::encode(previous.hash())),
+            "members": members_json(draft.members()),
+            "revoked": revoked_json(draft.revocations(), &review.certificates),
+            "changes": review.changes, "warnings": review.warnings,
             "have": votes.map(|votes| votes.have), "need": votes.map(|votes| votes.need),
         }))?;
-        return Ok(Exit::Success);
+    } else {
+        out.line(&describe_draft(draft, &review)?)?;
     }
-    let name = print::sanitize(draft.federation());
-    match votes {
-        None => out.line(&format!("draft of epoch {} of {name}: no full members yet", draft.epoch_number()))?,
-        Some(votes) => {
-            let voters = codes(&draft.voter_codes());
-            out.line(&format!(
-                "draft of epoch {} of {name}: {votes}; eligible signers: {voters}",
-                draft.epoch_number()
-            ))?;
-            out.line(&format!("signed by {}", codes(&draft.signers()?)))?;
-        }
-    }
-    print_changes(draft, out)?;
-    out.line("proposed members:")?;
-    print_members(draft.members(), out)?;
+    review.warnings.iter().for_each(|warning| print::warning(warning));
     Ok(Exit::Success)
+}
+
+/// Returns the epoch in the form that is signed, or `None` if the draft has no full member yet.
+fn signable(draft: &CharterDraft) -> anyhow::Result<Option<SignedEpoch>> {
+    draft.members().iter().any(|member| member.role == MemberRole::Member).then(|| draft.to_sign()).transpose()
+}
+
+/// Returns the text that a signer approves.
+fn describe_draft(draft: &CharterDraft, review: &Review) -> anyhow::Result<String> {
+    let title = format!("draft of epoch {} of {:?}", draft.epoch_number(), draft.federation());
+    let mut lines = match signable(draft)? {
+        None => vec![format!("{title}: no full members yet")],
+        Some(signed) => vec![
+            format!("{title}: {}; eligible signers: {}", draft.votes()?, codes(&draft.voter_codes())),
+            format!("signed by {}", codes(&draft.signers()?)),
+            format!("hash {}", hex::encode(signed.hash())),
+        ],
+    };
+    lines.push(match draft.previous() {
+        Some(previous) => {
+            format!("changes from epoch {} with hash {}:", previous.current().epoch, hex::encode(previous.hash()))
+        }
+        None => "founds a new federation:".to_owned(),
+    });
+    lines.extend(review.changes.iter().map(|change| format!("  - {change}")));
+    lines.extend(review.changes.is_empty().then(|| "  no changes".to_owned()));
+    lines.extend(["proposed members:".to_owned(), members_table(draft.members())]);
+    Ok(lines.join("\n"))
 }
 
 fn codes(members: &[MemberCode]) -> String {
@@ -371,44 +370,35 @@ fn codes(members: &[MemberCode]) -> String {
     if codes.is_empty() { "no members".to_owned() } else { codes.join(", ") }
 }
 
-/// Prints the draft's changes from the previous epoch, which are what a signer approves.
-fn print_changes(draft: &CharterDraft, out: &mut Printer) -> anyhow::Result<()> {
-    if draft.epoch_number() == 1 {
-        return Ok(());
-    }
-    let changes = draft.changes();
-    if changes.is_empty() {
-        out.line("no changes")?;
-    }
-    for change in changes {
-        out.line(&format!("  - {}", print::sanitize(&change)))?;
-    }
-    Ok(())
+/// Escapes line breaks and all other characters that are invisible or change the direction of the text.
+fn escape(text: &str) -> String {
+    let escape = |character: char| match character {
+        '\'' | '"' => character.to_string(),
+        _ => character.escape_debug().to_string(),
+    };
+    text.chars().map(escape).collect()
 }
 
-fn print_revoked(revocations: &[Revocation], out: &mut Printer) -> anyhow::Result<()> {
-    for revocation in revocations {
-        out.line(&print::sanitize(&describe_revocation(revocation)))?;
-    }
-    Ok(())
-}
-
-fn revoked_json(revocations: &[Revocation]) -> Vec<Value> {
-    let last = |(log, seq, hash): &(LogId, Seq, EntryHash)| json!({"log": log, "seq": seq, "hash": hash});
+fn revoked_json(revocations: &[Revocation], certificates: &[NodeCertificate]) -> Vec<Value> {
     let revoked = |revocation: &Revocation| {
-        let last_valid: Vec<Value> = revocation.last_valid.iter().map(last).collect();
-        json!({"key": revocation.key, "node": revocation.name, "last_valid": last_valid})
+        let last = |(log, (seq, hash))| json!({"log": log, "seq": seq, "hash": hash});
+        let last_valid: Vec<Value> = log_ends(revocation).into_iter().map(last).collect();
+        let node = Some(revoked_nodes(revocation, certificates).join(" and ")).filter(|names| !names.is_empty());
+        json!({"key": revocation.key, "node": node, "only_of": revocation.only_of, "last_valid": last_valid})
     };
     revocations.iter().map(revoked).collect()
 }
 
 pub(super) fn print_members(members: &[CharterMember], out: &mut Printer) -> anyhow::Result<()> {
+    Ok(out.line(&members_table(members))?)
+}
+
+fn members_table(members: &[CharterMember]) -> String {
     let rows = members.iter().map(|member| {
         let role = member.role.as_str().to_owned();
-        vec![member.code.to_string(), role, member.name.clone(), fingerprint_of(member)]
+        vec![member.code.to_string(), role, escape(&member.name), fingerprint_of(member)]
     });
-    out.table(&["code", "role", "name", "fingerprint"], rows.collect())?;
-    Ok(())
+    print::table(&["code", "role", "name", "fingerprint"], rows.collect())
 }
 
 pub(super) fn members_json(members: &[CharterMember]) -> Vec<Value> {

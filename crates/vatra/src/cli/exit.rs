@@ -4,6 +4,7 @@ use std::io;
 use std::process::ExitCode;
 
 use thiserror::Error;
+use vatra_node::privileges;
 
 use super::api::ApiError;
 use super::print;
@@ -59,6 +60,12 @@ pub(crate) fn report(error: &anyhow::Error) -> Exit {
     print::error(&format!("{error:#}"));
     if let Some(remedy) = error.downcast_ref::<ApiError>().and_then(ApiError::remedy) {
         print::hint(&remedy);
+    }
+    if let Some(user) = privileges::node_user().filter(|_| privileges::is_denied(error)) {
+        print::hint(&format!(
+            "root works on this node as {user}; give the node directory to that user with `chown -R`, and check the \
+             paths in node.toml and any symbolic links, which that user may have changed"
+        ));
     }
     if exit == Exit::Usage {
         print::hint("for usage, run the command with --help");

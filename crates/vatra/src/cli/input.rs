@@ -10,6 +10,8 @@ use anyhow::Context;
 use serde::Serialize;
 use serde_json::{Map, Value};
 use vatra_model::WallMs;
+use vatra_model::charter::Charter;
+use vatra_node::privileges::as_owner;
 
 use super::exit::usage;
 
@@ -34,12 +36,21 @@ pub(crate) fn read_bounded(path: &Path, bytes_max: u64) -> anyhow::Result<Vec<u8
     let read = if path.as_os_str() == "-" {
         io::stdin().lock().take(bytes_max + 1).read_to_end(&mut bytes)
     } else {
-        let file = File::open(path).with_context(|| path.display().to_string())?;
-        file.take(bytes_max + 1).read_to_end(&mut bytes)
+        open(path)?.take(bytes_max + 1).read_to_end(&mut bytes)
     };
     let length = read.with_context(|| path.display().to_string())?;
     anyhow::ensure!(length as u64 <= bytes_max, "{}: input exceeds the limit of {bytes_max} bytes", path.display());
     Ok(bytes)
+}
+
+/// Opens a file that the operator named, for reading.
+pub(crate) fn open(path: &Path) -> anyhow::Result<File> {
+    as_owner(path, || File::open(path).with_context(|| path.display().to_string()))
+}
+
+/// Reads and verifies a charter file that the operator named.
+pub(crate) fn read_charter(path: &Path) -> anyhow::Result<Charter> {
+    as_owner(path, || vatra_node::config::read_charter(path))
 }
 
 /// Parses an RFC 3339 time, or a duration from now such as `48h`.

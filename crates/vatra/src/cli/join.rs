@@ -10,8 +10,9 @@ use clap::{Args, Subcommand};
 use serde_json::json;
 use vatra_model::MemberCode;
 use vatra_node::config::directory::NodePlan;
-use vatra_node::config::keys::{Purpose, write_new};
-use vatra_node::config::{CHARTER_FILE, EngineKind, PeerSource, read_charter};
+use vatra_node::config::keys::Purpose;
+use vatra_node::config::{CHARTER_FILE, EngineKind, PeerSource};
+use vatra_node::privileges::{as_owner, without_aliases};
 use vatra_transport::DialAddress;
 
 use super::charter::{members_json, print_members};
@@ -21,7 +22,7 @@ use super::node::parse_socket_address;
 use super::print::{self, Printer};
 use super::reload;
 use super::target::Target;
-use crate::founding::{MemberKeys, PublicMember, current_charter, install_charter};
+use crate::founding::{MemberKeys, PublicMember, current_charter, install_charter, write_public};
 
 /// Default UDP port for links.
 const MESH_PORT: u16 = 4100;
@@ -93,9 +94,10 @@ fn request(args: &RequestArgs, target: &Target, out: &mut Printer) -> anyhow::Re
     let file = args.out.clone().unwrap_or_else(|| PathBuf::from(format!("{lower}.join")));
     // Validate the node plan and the output path before writing any file.
     let node = target.dir.as_ref().map(|dir| Ok::<_, anyhow::Error>((dir, plan_node(args, dir)?))).transpose()?;
-    anyhow::ensure!(!file.exists(), "{} already exists; nothing was written", file.display());
+    let exists = |path: &Path| as_owner(path, || anyhow::Ok(path.exists()));
+    anyhow::ensure!(!exists(&file)?, "{} already exists; nothing was written", file.display());
     let keys = match &args.name {
-        _ if keys_dir.exists() => MemberKeys::load(&keys_dir)?,
+        _ if exists(&keys_dir)? => MemberKeys::load(&keys_dir)?,
         Some(name) => MemberKeys::create(&keys_dir, args.code, name, &args.addresses, Purpose::Real)?,
         None => {
             return Err(usage(format!(
@@ -113,7 +115,7 @@ fn request(args: &RequestArgs, target: &Target, out: &mut Printer) -> anyhow::Re
     let addresses = args.addresses.iter().map(ToString::to_string).collect();
     let name = args.name.clone().unwrap_or_else(|| keys.public.name.clone());
     let public = PublicMember { name, addresses, ..keys.public };
-    write_new(&file, public.to_text()?.as_bytes(), 0o644)?;
+    write_public(&file, public.to_text()?.as_bytes())?;
     let fingerprint = public.fingerprint();
     if out.is_json() {
         out.json(&json!({
@@ -138,7 +140,8 @@ fn request(args: &RequestArgs, target: &Target, out: &mut Printer) -> anyhow::Re
 
 /// Builds and validates the plan for the member's first node.
 fn plan_node(args: &RequestArgs, dir: &Path) -> anyhow::Result<NodePlan> {
-    let name = dir.file_name().and_then(|name| name.to_str()).map(str::to_owned);
+    let named = PathBuf::from(without_aliases(&dir.to_string_lossy()));
+    let name = named.file_name().and_then(|name| name.to_str()).map(str::to_owned);
     let node = args
         .node
         .clone()
@@ -166,7 +169,7 @@ fn plan_node(args: &RequestArgs, dir: &Path) -> anyhow::Result<NodePlan> {
 
 fn accept(args: &AcceptArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let dir = target.directory()?;
-    let charter = read_charter(&args.charter)?;
+    let charter = input::read_charter(&args.charter)?;
     let is_first = !dir.join(CHARTER_FILE).exists();
     let is_changed = install_charter(dir, &charter)?;
     let exit = if is_first || !is_changed { Exit::Success } else { reload::apply(target)? };

@@ -149,7 +149,7 @@ pub(crate) fn run(command: NodeCommand, target: &Target, out: &mut Printer) -> a
 
 fn init(args: &InitArgs, out: &mut Printer) -> anyhow::Result<Exit> {
     let member = MemberKeys::load(&args.member)?;
-    let charter = args.charter.as_ref().map(|path| vatra_node::config::read_charter(path)).transpose()?;
+    let charter = args.charter.as_deref().map(input::read_charter).transpose()?;
     let plan = NodePlan {
         site: args.site.clone(),
         node: args.node.clone(),

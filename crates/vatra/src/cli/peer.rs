@@ -8,6 +8,7 @@ use vatra_model::NodeKey;
 use vatra_model::certificate::NodeCertificate;
 use vatra_node::config::directory::{PeerAddition, add_peer, read_certificate, remove_peer, set_peer};
 use vatra_node::config::{ConfigFile, PeerConfig};
+use vatra_node::privileges::as_owner;
 use vatra_transport::DialAddress;
 
 use super::exit::{Exit, usage};
@@ -86,7 +87,7 @@ pub(crate) fn run(command: PeerCommand, target: &Target, out: &mut Printer) -> a
     let (peer, summary) = match command {
         PeerCommand::List => return list(target, out),
         PeerCommand::Add(AddArgs { certificate, address, no_dial }) => {
-            let certificate = read_certificate(&certificate)?;
+            let certificate = as_owner(&certificate, || read_certificate(&certificate))?;
             let peer = certificate.certificate().clone();
             let summary = format!("is a peer at {address}");
             add_peer(dir, PeerAddition { certificate, address, dial: !no_dial })?;

@@ -8,6 +8,7 @@ use std::io::{self, IsTerminal, Write};
 use anstyle::{AnsiColor, Style};
 use comfy_table::{ColumnConstraint, ContentArrangement, Table, presets};
 use serde::Serialize;
+use vatra_node::privileges::without_aliases;
 
 /// Maximum table width in columns.
 const COLUMNS_MAX: u16 = 100;
@@ -39,14 +40,12 @@ impl Printer {
 
     /// Prints one line of text. Colour is stripped unless standard output is a terminal.
     pub(crate) fn line(&mut self, text: &str) -> io::Result<()> {
-        writeln!(anstream::stdout().lock(), "{text}")
+        writeln!(anstream::stdout().lock(), "{}", without_aliases(text))
     }
 
     /// Prints a value as a pretty-printed JSON document.
     pub(crate) fn json(&mut self, value: &impl Serialize) -> io::Result<()> {
-        let mut out = io::stdout().lock();
-        serde_json::to_writer_pretty(&mut out, value).map_err(io::Error::from)?;
-        writeln!(out)
+        writeln!(io::stdout().lock(), "{}", without_aliases(&serde_json::to_string_pretty(value)?))
     }
 
     /// Prints a value as one line of JSON and flushes the output.
@@ -71,7 +70,8 @@ impl Printer {
     }
 }
 
-fn table(headings: &[&str], rows: Vec<Vec<String>>) -> String {
+/// Formats a table as [`Printer::table`] prints it.
+pub(crate) fn table(headings: &[&str], rows: Vec<Vec<String>>) -> String {
     let mut table = Table::new();
     table
         .load_preset(presets::NOTHING)
@@ -157,7 +157,7 @@ pub(crate) fn bold(text: &str) -> String {
 /// a terminal.
 pub(crate) fn sanitize(text: &str) -> String {
     let mut sanitized = String::with_capacity(text.len());
-    for character in text.chars() {
+    for character in without_aliases(text).chars() {
         match character {
             '\n' | '\t' => sanitized.push(character),
             '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}' => sanitized.extend(character.escape_unicode()),

@@ -7,6 +7,7 @@ use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 use vatra_node::config::keys::{Key, KeyKind};
 use vatra_node::config::{NodeConfig, sealing};
+use vatra_node::privileges::as_owner;
 
 use super::exit::Exit;
 use super::print::{self, Printer};
@@ -48,7 +49,7 @@ pub(super) fn rekey(args: &RekeyArgs, target: &Target, out: &mut Printer) -> any
     charter.rekey(member, key.public(), &root.secret(), input::now())?;
     // Make the secret key durable before publishing the public key, or records could be sealed to a lost key.
     let file = args.member.join(sealing::file_name(&key));
-    key.write(&file, KeyKind::Sealing)?;
+    as_owner(&file, || key.write(&file, KeyKind::Sealing))?;
     // Install the key only if the directory already has sealing keys. A relay-only node must remain one, and keys
     // supplied by the service manager must not be written to disk.
     let is_installed = !sealing::node_keys(dir)?.is_empty();
@@ -75,7 +76,8 @@ pub(super) fn run(command: &KeyCommand, target: &Target, out: &mut Printer) -> a
     let NodeConfig { member, charter, .. } = NodeConfig::load(dir)?;
     let mut exit = Exit::Success;
     if let KeyCommand::Add { files } = command {
-        let keys: Vec<Key> = files.iter().map(|file| Key::load(file, KeyKind::Sealing)).collect::<Result<_, _>>()?;
+        let load = |file: &PathBuf| as_owner(file, || Key::load(file, KeyKind::Sealing));
+        let keys: Vec<Key> = files.iter().map(load).collect::<Result<_, _>>()?;
         for (file, key) in files.iter().zip(&keys) {
             let mut others = charter
                 .current()

@@ -1,7 +1,8 @@
 //! Charter drafts: TOML files that members review, sign independently and return for merging.
 //!
 //! Signatures cover the epoch built from the file's plain-text fields. They are stored in the same file, and editing
-//! any of those fields invalidates them.
+//! any of those fields invalidates them. The file also contains the certificates of the revoked keys, which carry their
+//! own signatures.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -10,16 +11,17 @@ use anyhow::Context;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use serde::{Deserialize, Serialize};
+use vatra_model::certificate::{NodeCertificate, SignedCertificate};
 use vatra_model::charter::{
     CHARTER_BYTES_MAX, Charter, CharterEpoch, CharterMember, MemberRole, REVOCATIONS_MAX, Retention, Revocation,
     SignedEpoch,
 };
 use vatra_model::{Audience, EntryHash, LogId, MemberCode, NodeKey, RootKey, Seq};
-use vatra_node::config::keys::write_new;
-use vatra_node::config::{FileKind, read_file};
+use vatra_node::config::{FileKind, decode_certificate};
+use vatra_node::privileges::as_owner;
 
 use super::charter_changes::changes;
-use super::{MemberKeys, PublicMember, fingerprint_of, replace_file};
+use super::{MemberKeys, PublicMember, fingerprint_of, read_named, replace_file, write_public};
 
 /// Maximum size of a draft file in bytes, which allows for a charter and an epoch in base64 plus the plain-text fields.
 const DRAFT_BYTES_MAX: usize = 4 * CHARTER_BYTES_MAX;
@@ -32,6 +34,8 @@ pub(crate) struct CharterDraft {
     members: Vec<CharterMember>,
     /// Revocations added by this epoch, sorted by key and member. Revocations in earlier epochs remain in effect.
     revocations: Vec<Revocation>,
+    /// Verified certificates of the keys in `revocations`, which identify the revoked nodes to offline signers.
+    certificates: Vec<SignedCertificate>,
     groups: BTreeMap<String, Audience>,
     retention: Option<Retention>,
     /// Signed form of the epoch, present after the first signature. Its contents equal the fields above.
@@ -77,9 +81,12 @@ struct DraftRevocation {
     key: NodeKey,
     #[serde(default, skip_serializing_if = "String::is_empty")]
     node: String,
-    /// Member that issued the revocation on its own, in which case it applies only to that member's logs.
+    /// Member to whose logs the revocation is limited.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     only_of: Option<MemberCode>,
+    /// Certificates for `key`, in base64. They are not part of the epoch.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    certificates: Vec<String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     last_valid: Vec<DraftEntry>,
 }
@@ -119,6 +126,7 @@ impl CharterDraft {
             federation: federation.to_owned(),
             members: Vec::new(),
             revocations: Vec::new(),
+            certificates: Vec::new(),
             groups: BTreeMap::new(),
             retention: None,
             signed: None,
@@ -136,6 +144,7 @@ impl CharterDraft {
             groups: current.groups.clone(),
             retention: current.retention.clone(),
             revocations: previous.own_revocations_for_epoch(),
+            certificates: Vec::new(),
             previous: Some(previous),
             signed: None,
         }
@@ -144,6 +153,11 @@ impl CharterDraft {
     /// Returns the epoch number, starting from 1.
     pub(crate) fn epoch_number(&self) -> u64 {
         self.previous.as_ref().map_or(1, |charter| charter.current().epoch.saturating_add(1))
+    }
+
+    /// Returns the charter that the draft extends. Its signatures are valid, but the drafter chose which charter it is.
+    pub(crate) fn previous(&self) -> Option<&Charter> {
+        self.previous.as_ref()
     }
 
     /// Returns the name of the federation.
@@ -210,7 +224,13 @@ impl CharterDraft {
     }
 
     /// Revokes a node key. If the key is already revoked, its logs can only be shortened further.
-    pub(crate) fn revoke(&mut self, mut revocation: Revocation) -> anyhow::Result<()> {
+    ///
+    /// Those of `certificates` that are valid for the key are included in the draft.
+    pub(crate) fn revoke(
+        &mut self,
+        mut revocation: Revocation,
+        certificates: &[SignedCertificate],
+    ) -> anyhow::Result<()> {
         self.ensure_unsigned()?;
         let earlier = self.previous.as_ref().map(Charter::revocations).unwrap_or_default();
         let is_same_key = |existing: &&Revocation| existing.scope() == revocation.scope();
@@ -232,6 +252,11 @@ impl CharterDraft {
         self.revocations.retain(|existing| existing.scope() != revocation.scope());
         anyhow::ensure!(self.revocations.len() < REVOCATIONS_MAX, "an epoch can revoke at most {REVOCATIONS_MAX} keys");
         let index = self.revocations.partition_point(|existing| existing.scope() < revocation.scope());
+        for signed in certificates.iter().filter(|signed| signed.certificate().key == revocation.key) {
+            if self.is_certified(signed) && !self.certificates.contains(signed) {
+                self.certificates.push(signed.clone());
+            }
+        }
         self.revocations.insert(index, revocation);
         Ok(())
     }
@@ -269,9 +294,16 @@ impl CharterDraft {
         Ok(Votes { have, need })
     }
 
-    /// Describes the changes from the previous epoch.
-    pub(crate) fn changes(&self) -> Vec<String> {
-        changes(self.previous.as_ref().map(Charter::current), &self.epoch())
+    /// Describes the changes from the previous epoch, naming revoked nodes after the verified `certificates`.
+    pub(crate) fn changes(&self, certificates: &[NodeCertificate]) -> Vec<String> {
+        changes(self.previous.as_ref().map(Charter::current), &self.epoch(), certificates)
+    }
+
+    /// Returns the certificates in the draft, and those of `others` that are valid and are for a revoked key.
+    pub(crate) fn verified_certificates(&self, others: &[SignedCertificate]) -> Vec<NodeCertificate> {
+        let is_revoked = |key| self.revocations.iter().any(|revocation| revocation.key == key);
+        let others = others.iter().filter(|signed| is_revoked(signed.certificate().key) && self.is_certified(signed));
+        self.certificates.iter().chain(others).map(|signed| signed.certificate().clone()).collect()
     }
 
     /// Returns the epoch in the form that is hashed and signed, with any signatures collected so far.
@@ -308,7 +340,7 @@ impl CharterDraft {
     /// Reads a draft file, verifying the previous charter and the signatures in it.
     pub(crate) fn read(path: &Path) -> anyhow::Result<CharterDraft> {
         let file_name = || path.display().to_string();
-        let bytes = read_file(path, DRAFT_BYTES_MAX).with_context(|| match path.try_exists() {
+        let bytes = read_named(path, DRAFT_BYTES_MAX).with_context(|| match as_owner(path, || path.try_exists()) {
             Ok(false) => format!("{}: draft not found; create it with `vatra charter new --out {0}`", file_name()),
             _ => file_name(),
         })?;
@@ -322,12 +354,36 @@ impl CharterDraft {
 
     /// Writes the draft to a new file. Fails if the file exists.
     pub(crate) fn write_new(&self, path: &Path) -> anyhow::Result<()> {
-        Ok(write_new(path, self.to_text()?.as_bytes(), 0o644)?)
+        write_public(path, self.to_text()?.as_bytes())
     }
 
     /// Atomically replaces an existing draft file.
     pub(crate) fn replace(&self, path: &Path) -> anyhow::Result<()> {
-        replace_file(path, self.to_text()?.as_bytes()).with_context(|| path.display().to_string())
+        let text = self.to_text()?;
+        as_owner(path, || replace_file(path, text.as_bytes()).with_context(|| path.display().to_string()))
+    }
+
+    /// Returns whether a root key of the member named in a certificate has signed it.
+    ///
+    /// Root keys that the draft introduces do not count, because the drafter chose them, except in the first epoch.
+    fn is_certified(&self, signed: &SignedCertificate) -> bool {
+        let is_signer =
+            |member: &CharterMember| member.code == signed.certificate().member && signed.verify(&member.root).is_ok();
+        match &self.previous {
+            Some(previous) => previous.admit_log(signed).is_ok(),
+            None => self.members.iter().any(is_signer),
+        }
+    }
+
+    /// Verifies and adds a certificate that the file lists for `key`.
+    fn add_certificate(&mut self, key: NodeKey, text: &str) -> anyhow::Result<()> {
+        let signed = decode_certificate(text).map_err(|problem| anyhow::anyhow!("{problem}"))?;
+        anyhow::ensure!(signed.certificate().key == key, "it is for another key");
+        anyhow::ensure!(self.is_certified(&signed), "it is not signed by a root key of the member that it names");
+        if !self.certificates.contains(&signed) {
+            self.certificates.push(signed);
+        }
+        Ok(())
     }
 
     fn ensure_unsigned(&self) -> anyhow::Result<()> {
@@ -370,16 +426,22 @@ impl CharterDraft {
         let signed = signed.map(|bytes| SignedEpoch::decode(&bytes)).transpose().context("signed")?;
         let members: anyhow::Result<Vec<CharterMember>> =
             file.members.into_iter().map(DraftMember::into_charter).collect();
-        let revocations = file.revocations.into_iter().map(DraftRevocation::into_charter).collect();
-        let draft = CharterDraft {
+        let revocations = file.revocations.iter().map(DraftRevocation::to_charter).collect();
+        let mut draft = CharterDraft {
             previous,
             federation: file.federation,
             members: members?,
             revocations,
+            certificates: Vec::new(),
             groups: file.groups,
             retention: file.retention,
             signed,
         };
+        for DraftRevocation { key, certificates, .. } in &file.revocations {
+            certificates.iter().try_for_each(|text| draft.add_certificate(*key, text)).with_context(|| {
+                format!("do not sign this draft, and ask for a new one: invalid certificate for revoked key {key}")
+            })?;
+        }
         let number = draft.epoch_number();
         anyhow::ensure!(
             file.epoch == number,
@@ -405,7 +467,11 @@ impl CharterDraft {
             previous: self.previous.as_ref().map(|charter| BASE64_STANDARD.encode(charter.encode())),
             signed: self.signed.as_ref().map(|signed| BASE64_STANDARD.encode(signed.encode())),
             members: self.members.iter().map(DraftMember::from_charter).collect(),
-            revocations: self.revocations.iter().map(DraftRevocation::from_charter).collect(),
+            revocations: self
+                .revocations
+                .iter()
+                .map(|revoked| DraftRevocation::new(revoked, &self.certificates))
+                .collect(),
         };
         let fields = toml::to_string(&file).context("failed to serialise draft as TOML")?;
         let fingerprints =
@@ -421,15 +487,23 @@ impl CharterDraft {
 }
 
 impl DraftRevocation {
-    fn from_charter(revocation: &Revocation) -> DraftRevocation {
+    fn new(revocation: &Revocation, certificates: &[SignedCertificate]) -> DraftRevocation {
+        let of_key = certificates.iter().filter(|signed| signed.certificate().key == revocation.key);
+        let certificates = of_key.map(|signed| BASE64_STANDARD.encode(signed.encode())).collect();
         let last = revocation.last_valid.iter();
         let last_valid = last.map(|(log, seq, hash)| DraftEntry { log: *log, seq: *seq, hash: *hash }).collect();
-        DraftRevocation { key: revocation.key, node: revocation.name.clone(), only_of: revocation.only_of, last_valid }
+        DraftRevocation {
+            key: revocation.key,
+            node: revocation.name.clone(),
+            only_of: revocation.only_of,
+            certificates,
+            last_valid,
+        }
     }
 
-    fn into_charter(self) -> Revocation {
-        let last_valid = self.last_valid.into_iter().map(|last| (last.log, last.seq, last.hash)).collect();
-        Revocation { key: self.key, name: self.node, only_of: self.only_of, last_valid }
+    fn to_charter(&self) -> Revocation {
+        let last_valid = self.last_valid.iter().map(|last| (last.log, last.seq, last.hash)).collect();
+        Revocation { key: self.key, name: self.node.clone(), only_of: self.only_of, last_valid }
     }
 }
 
@@ -461,6 +535,6 @@ impl DraftMember {
 
 /// Returns whether a file is a draft, which is UTF-8 text, rather than a finished charter, which is binary.
 pub(crate) fn is_draft(path: &Path) -> anyhow::Result<bool> {
-    let bytes = read_file(path, DRAFT_BYTES_MAX).with_context(|| path.display().to_string())?;
+    let bytes = read_named(path, DRAFT_BYTES_MAX).with_context(|| path.display().to_string())?;
     Ok(std::str::from_utf8(&bytes).is_ok())
 }

@@ -12,10 +12,11 @@ use vatra_model::charter::{
 use vatra_model::{MemberCode, Public, RootKey};
 use vatra_node::config::keys::{Key, KeyError, KeyKind, Purpose, write_new};
 use vatra_node::config::{CONFIG_FILE, FileKind, read_file, sealing};
+use vatra_node::privileges::as_owner;
 use vatra_store::replace_file;
 use vatra_transport::DialAddress;
 
-use super::{create_private_dir, ensure_absent, passphrase};
+use super::{create_private_dir, ensure_absent, passphrase, read_named};
 
 const ROOT_FILE: &str = "root.key";
 const SEALING_FILE: &str = "sealing.key";
@@ -71,6 +72,16 @@ impl MemberKeys {
             "too many addresses: got {}, but a member can have at most {MEMBER_ADDRESSES_MAX}",
             addresses.len()
         );
+        as_owner(dir, || MemberKeys::generate(dir, code, name, addresses, purpose))
+    }
+
+    fn generate(
+        dir: &Path,
+        code: MemberCode,
+        name: &str,
+        addresses: &[DialAddress],
+        purpose: Purpose,
+    ) -> anyhow::Result<MemberKeys> {
         ensure_absent(&[dir.join(ROOT_FILE), dir.join(SEALING_FILE), dir.join(PUBLIC_FILE)])?;
         create_private_dir(dir)?;
         let root = Key::create(&dir.join(ROOT_FILE), KeyKind::Root, purpose)?;
@@ -88,14 +99,14 @@ impl MemberKeys {
 
     /// Copies the member's sealing keys to a node directory, so that the node can decrypt sealed records.
     pub(crate) fn install_sealing_keys(&self, node: &Path) -> anyhow::Result<()> {
-        sealing::add(node, &sealing::keys_in(&self.dir)?)
+        sealing::add(node, &as_owner(&self.dir, || sealing::keys_in(&self.dir))?)
     }
 
     /// Rewrites the root key file, encrypted with `passphrase`, or unencrypted if it is `None`.
     pub(crate) fn set_passphrase(&self, passphrase: Option<&str>) -> anyhow::Result<()> {
         let path = self.dir.join(ROOT_FILE);
-        replace_file(&path, self.root.to_text(KeyKind::Root, passphrase)?.as_bytes())
-            .with_context(|| path.display().to_string())
+        let text = self.root.to_text(KeyKind::Root, passphrase)?;
+        as_owner(&path, || replace_file(&path, text.as_bytes()).with_context(|| path.display().to_string()))
     }
 
     /// Loads a key directory, requesting the passphrase if the root key is encrypted.
@@ -103,12 +114,12 @@ impl MemberKeys {
     /// Fails if the root key does not match the public member file.
     pub(crate) fn load(dir: &Path) -> anyhow::Result<MemberKeys> {
         let public = PublicMember::read(&dir.join(PUBLIC_FILE))?;
-        let root = match Key::load(&dir.join(ROOT_FILE), KeyKind::Root) {
+        let root = as_owner(dir, || match Key::load(&dir.join(ROOT_FILE), KeyKind::Root) {
             Err(KeyError::Passphrase { path }) => {
-                Key::unlock(&path, KeyKind::Root, &passphrase::read_existing(&path)?)?
+                anyhow::Ok(Key::unlock(&path, KeyKind::Root, &passphrase::read_existing(&path)?)?)
             }
-            root => root?,
-        };
+            root => Ok(root?),
+        })?;
         anyhow::ensure!(
             root.public() == public.root.0,
             "{}: `root` does not match the key in {ROOT_FILE}",
@@ -121,13 +132,17 @@ impl MemberKeys {
 /// Returns whether a file is a join request or a public member file, which share one format.
 pub(crate) fn is_request(path: &Path) -> anyhow::Result<bool> {
     let bytes =
-        read_file(path, PUBLIC_BYTES_MAX.max(CHARTER_BYTES_MAX * 4)).with_context(|| path.display().to_string())?;
+        read_named(path, PUBLIC_BYTES_MAX.max(CHARTER_BYTES_MAX * 4)).with_context(|| path.display().to_string())?;
     Ok(FileKind::detect(&bytes) == Some(FileKind::Request))
 }
 
 impl PublicMember {
     /// Reads a public member file, or the `member.toml` inside `path` if it is a directory.
     pub(crate) fn read(path: &Path) -> anyhow::Result<PublicMember> {
+        as_owner(path, || PublicMember::read_as_current_user(path))
+    }
+
+    fn read_as_current_user(path: &Path) -> anyhow::Result<PublicMember> {
         let path: PathBuf = if fs::metadata(path).is_ok_and(|metadata| metadata.is_dir()) {
             anyhow::ensure!(
                 !path.join(CONFIG_FILE).exists(),

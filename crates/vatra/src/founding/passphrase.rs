@@ -6,7 +6,8 @@ use std::path::Path;
 
 use anyhow::{Context, ensure};
 use console::Term;
-use vatra_node::config::read_file;
+
+use super::read_named;
 
 const CHARS_MIN: usize = 12;
 
@@ -33,7 +34,7 @@ pub(crate) fn read_new() -> anyhow::Result<String> {
 
 fn read(variable: &'static str, prompt: &str) -> anyhow::Result<String> {
     if let Some(file) = std::env::var_os(variable) {
-        let text = String::from_utf8(read_file(file.as_ref(), 4096).context(variable)?).context(variable)?;
+        let text = String::from_utf8(read_named(file.as_ref(), 4096).context(variable)?).context(variable)?;
         return Ok(text.lines().next().unwrap_or_default().to_owned());
     }
     let terminal = Term::stderr();

@@ -10,6 +10,7 @@ use anyhow::Context;
 use serde::{Deserialize, Serialize};
 use vatra_model::charter::SignedEpoch;
 use vatra_node::config::read_file;
+use vatra_node::privileges::as_owner;
 
 use super::replace_file;
 
@@ -42,8 +43,12 @@ struct SigningRecord {
 /// set.
 pub(crate) fn record_signature(member: &Path, epoch: &SignedEpoch, is_forced: bool) -> anyhow::Result<()> {
     let path = member.join(SIGNED_FILE);
+    as_owner(&path, || append(&path, epoch, is_forced))
+}
+
+fn append(path: &Path, epoch: &SignedEpoch, is_forced: bool) -> anyhow::Result<()> {
     let file_name = || path.display().to_string();
-    let mut signed = match read_file(&path, SIGNED_BYTES_MAX) {
+    let mut signed = match read_file(path, SIGNED_BYTES_MAX) {
         Ok(bytes) => toml::from_str(&String::from_utf8(bytes).with_context(file_name)?).with_context(file_name)?,
         Err(error) if error.kind() == io::ErrorKind::NotFound => SigningLog::default(),
         Err(error) => return Err(error).with_context(file_name),
@@ -80,5 +85,5 @@ pub(crate) fn record_signature(member: &Path, epoch: &SignedEpoch, is_forced: bo
     let text = toml::to_string(&signed).context("failed to serialise signing log as TOML")?;
     let header = "# Charter epochs that this member has signed. `vatra charter sign` uses this list to avoid signing two \
          drafts of one epoch.\n";
-    replace_file(&path, format!("{header}{text}").as_bytes()).with_context(file_name)
+    replace_file(path, format!("{header}{text}").as_bytes()).with_context(file_name)
 }

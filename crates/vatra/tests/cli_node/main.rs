@@ -304,9 +304,7 @@ fn commands_run_as_root_preserve_ownership() {
         Vec::<PathBuf>::new(),
         "new node files must inherit the owner of the parent directory"
     );
-    // The node creates its store as the user that runs it, which is root here.
     RunningNode::start(home).stop();
-    chown_all(&home.join("lab"), USER);
 
     succeed(home, "peer set lt-1 --address 192.0.2.7:4100 --dir lab/ua-1");
     succeed(home, "token add --name siem --role subscriber --dir lab/ua-1");
@@ -320,12 +318,6 @@ fn commands_run_as_root_preserve_ownership() {
     );
     succeed(home, "doctor --stopped --dir lab/ua-1");
     assert_eq!(paths_not_owned_by(&home.join("lab"), USER), Vec::<PathBuf>::new());
-}
-
-fn chown_all(dir: &Path, user: u32) {
-    for path in paths_not_owned_by(dir, user) {
-        chown(path, Some(user), Some(user)).expect("root can change ownership");
-    }
 }
 
 #[test]

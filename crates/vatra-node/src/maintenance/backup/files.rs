@@ -1,7 +1,8 @@
 //! File operations on store directories: durable copying, checksums and atomic replacement.
 
 use std::fs::{self, File};
-use std::io::{self, Read};
+use std::io::{self, Read, Seek};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
@@ -9,6 +10,8 @@ use rustix::fs::{CWD, RenameFlags, renameat_with};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use vatra_store::create_private_dir;
+
+use crate::privileges::as_owner;
 
 /// Runtime files of the process that has the store open, which are excluded from copies.
 const RUNTIME_FILES: [&str; 2] = ["LOCK", "ballast"];
@@ -25,43 +28,73 @@ pub(super) struct FileChecksum {
     sha256: String,
 }
 
+/// Store directory, with the origin of its path. The origin determines as which user root accesses it.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Location<'a> {
+    /// The path derives from the node's configuration, and is accessed as the node's user.
+    Configured(&'a Path),
+    /// The operator named the path, and it is accessed as the user who controls it.
+    Named(&'a Path),
+}
+
+impl Location<'_> {
+    /// Runs `access` on the path `relative` inside the directory.
+    fn access<T>(self, relative: &Path, access: impl FnOnce(&Path) -> io::Result<T>) -> anyhow::Result<T> {
+        let (Location::Configured(dir) | Location::Named(dir)) = self;
+        let path = dir.join(relative);
+        let access = || access(&path).with_context(|| display_path(&path));
+        match self {
+            Location::Configured(_) => access(),
+            Location::Named(_) => as_owner(&path, access),
+        }
+    }
+}
+
 /// Copies and syncs the files of a store. Returns their checksums, sorted by path.
-pub(super) fn copy_store(from: &Path, to: &Path) -> anyhow::Result<Vec<FileChecksum>> {
+pub(super) fn copy_store(from: Location<'_>, to: Location<'_>) -> anyhow::Result<Vec<FileChecksum>> {
     let mut files = Vec::new();
     copy_subtree(from, to, Path::new(""), &mut files)?;
-    sync_parent(to)?;
+    to.access(Path::new(".."), |parent| File::open(parent)?.sync_all())?;
     files.sort();
     Ok(files)
 }
 
-fn copy_subtree(from: &Path, to: &Path, relative: &Path, files: &mut Vec<FileChecksum>) -> anyhow::Result<()> {
-    let target = to.join(relative);
-    create_private_dir(&target).with_context(|| display_path(&target))?;
-    let source = from.join(relative);
-    for item in fs::read_dir(&source).with_context(|| display_path(&source))? {
-        let item = item.with_context(|| display_path(&source))?;
+fn copy_subtree(
+    from: Location<'_>,
+    to: Location<'_>,
+    relative: &Path,
+    files: &mut Vec<FileChecksum>,
+) -> anyhow::Result<()> {
+    to.access(relative, create_private_dir)?;
+    let mut items = from.access(relative, |dir| fs::read_dir(dir))?;
+    let mut next = |_: &Path| items.next().map(|item| item.and_then(|item| Ok((item.file_type()?, item)))).transpose();
+    while let Some((kind, item)) = from.access(relative, &mut next)? {
         let relative = relative.join(item.file_name());
-        let kind = item.file_type().with_context(|| display_path(&source))?;
         if kind.is_dir() {
             copy_subtree(from, to, &relative, files)?;
         } else if kind.is_file() && !RUNTIME_FILES.iter().any(|name| relative == Path::new(name)) {
             ensure!(
                 files.len() < FILES_MAX,
-                "{} is not a store: it contains more than {FILES_MAX} files",
-                from.display()
+                "{} is not part of a store: there are more than {FILES_MAX} files",
+                item.path().display()
             );
-            files.push(copy_file(&from.join(&relative), &to.join(&relative), relative)?);
+            files.push(copy_file(from, to, relative)?);
         }
     }
-    sync(&target)
+    to.access(relative, |dir| File::open(dir)?.sync_all())
 }
 
-fn copy_file(from: &Path, to: &Path, path: PathBuf) -> anyhow::Result<FileChecksum> {
-    let bytes = fs::copy(from, to).with_context(|| format!("failed to copy {} to {}", from.display(), to.display()))?;
-    let copied = File::open(to).with_context(|| display_path(to))?;
-    copied.sync_all().with_context(|| display_path(to))?;
-    let (hashed, sha256) = checksum(&copied).with_context(|| display_path(to))?;
-    ensure!(hashed == bytes, "{}: read {hashed} bytes, expected {bytes}", to.display());
+fn copy_file(from: Location<'_>, to: Location<'_>, path: PathBuf) -> anyhow::Result<FileChecksum> {
+    let mut source = from.access(&path, |file| File::open(file))?;
+    let (copied, (bytes, sha256)) = to.access(&path, |file| {
+        // Do not copy the mode: it could make a set-user-ID program of a file that now belongs to root.
+        let mut copy = File::options().read(true).write(true).create_new(true).mode(0o600).open(file)?;
+        let copied = io::copy(&mut source, &mut copy)?;
+        copy.sync_all()?;
+        copy.rewind()?;
+        Ok((copied, checksum(&copy)?))
+    })?;
+    ensure!(bytes == copied, "copy of {}: read {bytes} bytes, expected {copied}", path.display());
     Ok(FileChecksum { path, bytes, sha256 })
 }
 

@@ -29,7 +29,7 @@ use vatra_projection::rows::{IncarnationRow, current_incarnation, stored_erasure
 use vatra_projection::strays;
 use vatra_replica::{Batch, CheckedFork, CheckedLog, LogRow, Trust};
 use vatra_seal::SealingKeys;
-use vatra_store::{Commit, MetaKey, PAGE_ROWS_MAX, PageLimits, Reader, Snapshot, Store, chown_like};
+use vatra_store::{Commit, MetaKey, PAGE_ROWS_MAX, PageLimits, Reader, Snapshot, Store};
 
 use super::files::{display_path, exchange, finalize_store, remove_dir, sibling_path};
 use crate::bundles::RESERVED_BYTES;
@@ -89,7 +89,6 @@ pub fn repair(config: &NodeConfig, now: WallMs, progress: impl FnMut(u64, u64)) 
         ensure!(entries > 0 || lost == 0, "none of the {lost} entries is readable; the store is unchanged");
         drop(new);
         finalize_store(&staged)?;
-        chown_like(&staged, &config.dir).with_context(|| display_path(&staged))?;
         Ok(rebuilt)
     });
     let (entries, lost) = rebuilt.inspect_err(|_| {

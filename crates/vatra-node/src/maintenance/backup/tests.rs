@@ -13,13 +13,13 @@ fn copy_excludes_runtime_files() {
     let temp = tempfile::tempdir().unwrap();
     let (from, to) = (temp.path().join("store"), temp.path().join("copies/store"));
     store(&from, "data");
-    let files = copy_store(&from, &to).unwrap();
+    let files = copy_store(Configured(&from), Named(&to)).unwrap();
     let paths: Vec<&Path> = files.iter().map(|file| file.path.as_path()).collect();
     assert_eq!(paths, [Path::new("FORMAT"), Path::new("sled/db")]);
     assert_eq!(fs::read(to.join("sled/db")).unwrap(), b"data");
     assert!(!to.join("LOCK").exists() && !to.join("ballast").exists());
     store(&from, "Data");
-    let changed = copy_store(&from, &temp.path().join("again")).unwrap();
+    let changed = copy_store(Configured(&from), Named(&temp.path().join("again"))).unwrap();
     assert_eq!((files[0] == changed[0], files[1] == changed[1]), (true, false), "checksums must reflect file contents");
 }
 

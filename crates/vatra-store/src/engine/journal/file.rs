@@ -13,7 +13,6 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::durable_file::sync_parent;
 use crate::engine::{Batch, OpRef};
-use crate::owner::inherit_owner;
 use crate::rows::FieldReader;
 use crate::space::Space;
 
@@ -197,7 +196,6 @@ fn prepare(path: &Path, len: u64) -> io::Result<File> {
         let filled = (len..JOURNAL_BYTES).step_by(zeros.len()).try_for_each(fill);
         // On failure, release the partial allocation.
         filled.and_then(|()| file.sync_all()).inspect_err(|_| drop(file.set_len(len)))?;
-        inherit_owner(path)?;
         sync_parent(path)?;
     }
     Ok(file)

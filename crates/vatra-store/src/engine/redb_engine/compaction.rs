@@ -17,7 +17,7 @@ use super::{RedbEngine, classify, write};
 use crate::durable_file::sync_parent;
 use crate::engine::fault::{from_io, guarded};
 use crate::engine::{Batch, Direction, Engine, EngineError, KeyRange, ReadOnlyReason};
-use crate::{MetaKey, Space, inherit_owner};
+use crate::{MetaKey, Space};
 
 const EXTENSION: &str = "compacting";
 /// Number of bytes copied per fsync. The commit of an alert may have to wait for one such fsync.
@@ -53,10 +53,7 @@ impl RedbEngine {
         let (new, writer) =
             (path.with_extension(EXTENSION), || self.writer.lock().unwrap_or_else(PoisonError::into_inner));
         let file = fs::File::create_new(&new).map_err(from_io)?;
-        fs::metadata(path)
-            .and_then(|old| file.set_permissions(old.permissions()))
-            .and_then(|()| inherit_owner(&new))
-            .map_err(from_io)?;
+        fs::metadata(path).and_then(|old| file.set_permissions(old.permissions())).map_err(from_io)?;
         let copy = Database::builder()
             .set_cache_size(self.cache_bytes)
             .create_with_backend(FileBackend::new(file).map_err(classify)?)

@@ -12,6 +12,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 use ureq::http::uri::Authority;
 use ureq::tls::{Certificate, ClientCert, PrivateKey, RootCerts, TlsConfig};
+use vatra_node::privileges::as_owner;
 
 use crate::cli::exit::usage;
 
@@ -57,7 +58,7 @@ impl TlsArgs {
 }
 
 fn certificates(option: &str, file: &Path) -> anyhow::Result<Vec<CertificateDer<'static>>> {
-    let pem = fs::read(file).with_context(|| format!("{option} {}", file.display()))?;
+    let pem = as_owner(file, || fs::read(file)).with_context(|| format!("{option} {}", file.display()))?;
     let found: Vec<_> = CertificateDer::pem_slice_iter(&pem).filter_map(Result::ok).collect();
     if found.is_empty() {
         return Err(usage(format!("{option} {}: no PEM certificate found", file.display())));
@@ -68,12 +69,13 @@ fn certificates(option: &str, file: &Path) -> anyhow::Result<Vec<CertificateDer<
 fn client_certificate(file: &Path) -> anyhow::Result<ClientCert> {
     let chain = certificates("--cert", file)?;
     let invalid = |reason: String| usage(format!("--cert {}: {reason}", file.display()));
+    let pem = as_owner(file, || fs::read(file))?;
     let key =
-        PrivateKeyDer::from_pem_file(file).map_err(|error| invalid(format!("no PEM private key found: {error}")))?;
+        PrivateKeyDer::from_pem_slice(&pem).map_err(|error| invalid(format!("no PEM private key found: {error}")))?;
     // Check that the key matches the certificate, because the HTTP client assumes that it does.
     CertifiedKey::from_der(chain.clone(), key, &ring::default_provider())
         .map_err(|error| invalid(error.to_string()))?;
     let chain: Vec<_> = chain.iter().map(|der| Certificate::from_der(der).to_owned()).collect();
-    let key = PrivateKey::from_pem(&fs::read(file)?).map_err(|error| invalid(error.to_string()))?;
+    let key = PrivateKey::from_pem(&pem).map_err(|error| invalid(error.to_string()))?;
     Ok(ClientCert::new_with_certs(&chain, key))
 }

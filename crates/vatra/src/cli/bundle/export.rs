@@ -1,6 +1,5 @@
 //! `vatra bundle export`: downloads a bundle from the node and verifies it before renaming it into place.
 
-use std::fs::File;
 use std::io::{self, BufReader, Read, Write};
 
 use anyhow::Context;
@@ -9,6 +8,7 @@ use serde_json::json;
 use sha2::{Digest, Sha256};
 use vatra_bundle::{RECEIPT_BYTES_MAX, ReceiptError};
 use vatra_model::MemberCode;
+use vatra_node::privileges::as_owner;
 use vatra_seal::SealedWriter;
 
 use super::ExportArgs;
@@ -16,7 +16,7 @@ use super::files::{AtomicFile, with_suffix};
 use super::summary::Summary;
 use crate::cli::api::{Api, query};
 use crate::cli::exit::{Exit, usage};
-use crate::cli::input::read_bounded;
+use crate::cli::input::{open, read_bounded};
 use crate::cli::print::{self, Printer};
 use crate::cli::status::{list, text};
 use crate::cli::target::Target;
@@ -27,7 +27,7 @@ const COPY_BYTES: usize = 128 * 1024;
 /// Exports a bundle to `args.file`, sealed if `--sealed` is set.
 pub(super) fn run(args: &ExportArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let file_name = args.file.display();
-    if !args.force && args.file.exists() {
+    if !args.force && as_owner(&args.file, || anyhow::Ok(args.file.exists()))? {
         return Err(usage(format!("{file_name} already exists; use --force to overwrite it")));
     }
     let since = args.since.as_deref().map(|path| read_bounded(path, RECEIPT_BYTES_MAX as u64)).transpose()?;
@@ -44,7 +44,7 @@ pub(super) fn run(args: &ExportArgs, target: &Target, out: &mut Printer) -> anyh
         copy(&api, &mut response, &mut file)?;
     }
     file.flush()?;
-    let part = || File::open(with_suffix(&args.file, ".part")).with_context(|| file_name.to_string());
+    let part = || open(&with_suffix(&args.file, ".part")).with_context(|| file_name.to_string());
     let sha256 = copy(&api, &mut part()?, &mut io::sink())?;
     let summary = match sealed {
         Some(summary) => summary,

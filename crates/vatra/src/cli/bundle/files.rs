@@ -1,11 +1,12 @@
 //! Atomic file creation: write under a temporary name, fsync, then rename.
 
 use std::ffi::OsString;
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
+use vatra_node::privileges::as_owner;
 
 /// Returns `path` with `suffix` appended to its last component.
 pub(super) fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
@@ -23,12 +24,14 @@ pub(super) struct AtomicFile {
 }
 
 impl AtomicFile {
-    /// Creates the temporary `.part` file, truncating any left by an earlier attempt.
+    /// Creates the temporary `.part` file, replacing any left by an earlier attempt.
     pub(super) fn create(path: &Path) -> anyhow::Result<AtomicFile> {
         let part = with_suffix(path, ".part");
-        let mut options = OpenOptions::new();
-        options.write(true).create(true).truncate(true);
-        let file = options.open(&part).with_context(|| part.display().to_string())?;
+        let file = as_owner(&part, || {
+            // Remove a leftover file rather than write to it: it could be a link. If it remains, creation fails.
+            let _ = fs::remove_file(&part);
+            File::create_new(&part).with_context(|| part.display().to_string())
+        })?;
         Ok(AtomicFile { path: path.to_owned(), part, file, is_committed: false })
     }
 
@@ -36,17 +39,17 @@ impl AtomicFile {
     pub(super) fn commit(mut self) -> anyhow::Result<()> {
         let file_name = self.path.display().to_string();
         self.file.sync_all().with_context(|| file_name.clone())?;
-        fs::rename(&self.part, &self.path).with_context(|| file_name.clone())?;
+        as_owner(&self.part, || fs::rename(&self.part, &self.path)).with_context(|| file_name.clone())?;
         self.is_committed = true;
         let dir = match self.path.parent() {
             Some(dir) if !dir.as_os_str().is_empty() => dir,
             _ => Path::new("."),
         };
         // Some file systems, such as those on USB drives, do not support fsync on a directory.
-        match File::open(dir).and_then(|dir| dir.sync_all()) {
+        as_owner(dir, || match File::open(dir).and_then(|dir| dir.sync_all()) {
             Err(error) if error.kind() != io::ErrorKind::InvalidInput => Err(error).context(file_name),
             _ => Ok(()),
-        }
+        })
     }
 }
 
@@ -64,7 +67,7 @@ impl Drop for AtomicFile {
     fn drop(&mut self) {
         if !self.is_committed {
             // A partial file is useless. If removal fails, its `.part` suffix still marks it as incomplete.
-            let _ = fs::remove_file(&self.part);
+            let _ = as_owner(&self.part, || fs::remove_file(&self.part));
         }
     }
 }

@@ -1,6 +1,6 @@
 //! `vatra bundle import`: uploads a bundle to the node and saves the receipt.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -10,11 +10,13 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde_json::Value;
+use vatra_node::privileges::as_owner;
 
 use super::ImportArgs;
 use super::files::{AtomicFile, with_suffix};
 use crate::cli::api::{Api, ApiError, Problem};
 use crate::cli::exit::{Exit, usage};
+use crate::cli::input;
 use crate::cli::print::{self, Printer};
 use crate::cli::target::Target;
 
@@ -22,11 +24,11 @@ use crate::cli::target::Target;
 pub(super) fn run(args: &ImportArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let file_name = args.file.display();
     // Check the type before opening the file, because opening a FIFO blocks until it has a writer.
-    let metadata = fs::metadata(&args.file).with_context(|| file_name.to_string())?;
+    let metadata = as_owner(&args.file, || fs::metadata(&args.file)).with_context(|| file_name.to_string())?;
     anyhow::ensure!(!metadata.is_dir(), "{file_name} is a directory; specify the bundle file inside it");
     // The length must be known before the upload, so that the node can reject an oversized bundle.
     anyhow::ensure!(metadata.is_file(), "{file_name} is not a regular file; save the bundle to a file first");
-    let file = File::open(&args.file).with_context(|| file_name.to_string())?;
+    let file = input::open(&args.file)?;
     let bytes = file.metadata().with_context(|| file_name.to_string())?.len();
     let receipt = args.receipt.clone().unwrap_or_else(|| with_suffix(&args.file, ".receipt"));
     check_receipt_path(args, &receipt)?;
@@ -64,7 +66,7 @@ fn check_receipt_path(args: &ImportArgs, receipt: &Path) -> anyhow::Result<()> {
             bundle.display()
         )));
     }
-    if !args.force && fs::symlink_metadata(receipt).is_ok() {
+    if !args.force && as_owner(receipt, || fs::symlink_metadata(receipt)).is_ok() {
         return Err(usage(format!(
             "receipt file {receipt_name} already exists; use --force to overwrite it or --receipt to choose \
                  another path"
@@ -75,7 +77,7 @@ fn check_receipt_path(args: &ImportArgs, receipt: &Path) -> anyhow::Result<()> {
 
 /// Returns whether two paths refer to the same file (same device and inode).
 fn is_same_file(one: &Path, other: &Path) -> bool {
-    let file_id = |path: &Path| fs::metadata(path).map(|file| (file.dev(), file.ino())).ok();
+    let file_id = |path: &Path| as_owner(path, || fs::metadata(path)).map(|file| (file.dev(), file.ino())).ok();
     file_id(one).is_some_and(|one| file_id(other) == Some(one))
 }
 

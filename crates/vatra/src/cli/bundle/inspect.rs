@@ -1,18 +1,16 @@
 //! `vatra bundle inspect`: offline inspection of bundles, receipts and frontier files.
 
-use std::fs::File;
 use std::io::{BufReader, Read};
 
 use anyhow::Context;
 use serde_json::{Value, json};
 use vatra_bundle::{RECEIPT_BYTES_MAX, RECEIPT_MAGIC, ReadError, SignedReceipt};
 use vatra_model::charter::Charter;
-use vatra_node::config::read_charter;
 
 use super::InspectArgs;
 use super::summary::Summary;
 use crate::cli::exit::Exit;
-use crate::cli::input::read_bounded;
+use crate::cli::input::{open, read_bounded, read_charter};
 use crate::cli::print::{self, Printer};
 
 /// Detects the type of the file from its magic bytes, then verifies and prints it.
@@ -21,7 +19,7 @@ pub(super) fn run(args: &InspectArgs, out: &mut Printer) -> anyhow::Result<Exit>
     let against = args.charter.as_ref().map_or_else(|| "its own".to_owned(), |path| path.display().to_string());
     let file_name = args.file.display();
     let mut head = Vec::new();
-    let mut file = File::open(&args.file).with_context(|| file_name.to_string())?;
+    let mut file = open(&args.file)?;
     file.by_ref().take(RECEIPT_MAGIC.len() as u64).read_to_end(&mut head).with_context(|| file_name.to_string())?;
     anyhow::ensure!(
         head != vatra_seal::SEALED_MAGIC,
@@ -31,7 +29,7 @@ pub(super) fn run(args: &InspectArgs, out: &mut Printer) -> anyhow::Result<Exit>
         let bytes = read_bounded(&args.file, RECEIPT_BYTES_MAX as u64)?;
         return show_receipt(&bytes, charter.as_ref().map(|charter| (charter, &*against)), out);
     }
-    let file = File::open(&args.file).with_context(|| file_name.to_string())?;
+    let file = open(&args.file)?;
     match Summary::read(BufReader::new(file), charter.as_ref()) {
         Ok(summary) => print_bundle(&summary, &against, out),
         Err(error) => {

@@ -5,12 +5,11 @@ use std::path::PathBuf;
 use clap::Args;
 use serde_json::json;
 use vatra_model::charter::{Charter, MemberRole};
-use vatra_node::config::keys::write_new;
 
 use super::{members_json, print_members};
 use crate::cli::exit::Exit;
 use crate::cli::print::{self, Printer};
-use crate::founding::{CharterDraft, MemberKeys, PublicMember, record_signature};
+use crate::founding::{CharterDraft, MemberKeys, PublicMember, record_signature, write_public};
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -67,7 +66,7 @@ pub(super) fn run(args: &FoundArgs, out: &mut Printer) -> anyhow::Result<Exit> {
         }
         charter = sign(args, &mut second, &founder)?;
     }
-    write_new(&args.out, &charter.encode(), 0o644)?;
+    write_public(&args.out, &charter.encode())?;
     let current = charter.current();
     if out.is_json() {
         out.json(&json!({

@@ -9,10 +9,12 @@ use std::path::PathBuf;
 use anyhow::Context;
 use clap::Args;
 use serde_json::Value;
+use vatra_model::certificate::SignedCertificate;
 use vatra_model::charter::{REVOCATION_LOGS_MAX, Revocation};
 use vatra_model::{EntryHash, LogId, MemberCode, NodeKey, Seq};
 
 use super::print_draft;
+use super::review::certificates_in;
 use crate::cli::api::Api;
 use crate::cli::exit::{Exit, usage};
 use crate::cli::print::{self, Printer};
@@ -61,6 +63,8 @@ pub(in crate::cli) struct RevocationPlan {
     pub(in crate::cli) revocation: Revocation,
     /// Member that owns the key, or `None` if the queried node does not know the key.
     pub(in crate::cli) member: Option<MemberCode>,
+    /// Certificates for the key that the queried node knows.
+    certificates: Vec<SignedCertificate>,
     logs: Vec<LogCutoff>,
 }
 
@@ -73,15 +77,19 @@ struct LogCutoff {
 pub(super) fn run(args: &RevokeArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let mut draft = CharterDraft::read(&args.draft)?;
     let plan = plan_revocation(&args.node, target)?;
-    let key = plan.revocation.key;
-    draft.revoke(plan.revocation.clone())?;
+    // Any member can certify any key, so a certificate alone does not show signers whom a revocation affects. Limit
+    // the revocation to the key's member, unless several members have certified the key.
+    let is_sole = |member: &MemberCode| plan.certificates.iter().all(|signed| signed.certificate().member == *member);
+    let revocation = Revocation { only_of: plan.member.filter(is_sole), ..plan.revocation.clone() };
+    let scope = revocation.scope();
+    draft.revoke(revocation, &plan.certificates)?;
     draft.replace(&args.draft)?;
     if !out.is_json() {
         // Print the revocation as stored in the draft, which may keep fewer entries than requested.
-        let drafted = draft.revocations().iter().find(|revocation| revocation.key == key);
+        let drafted = draft.revocations().iter().find(|revocation| revocation.scope() == scope);
         plan.print(drafted.unwrap_or(&plan.revocation), out)?;
     }
-    print_draft(&draft, out)
+    print_draft(&draft, target, out)
 }
 
 /// Queries a running node to resolve the key and find the last valid entry of each of its logs.
@@ -178,7 +186,9 @@ fn resolve_node(api: &Api, node: &str) -> anyhow::Result<RevocationPlan> {
     let member =
         owner.map(|(_, member)| member.parse()).transpose().context("response contains an invalid member code")?;
     let revocation = Revocation { key, name: name.unwrap_or_default(), only_of: None, last_valid: Vec::new() };
-    Ok(RevocationPlan { revocation, member, logs: held })
+    let mut certificates = certificates_in(&response, &status);
+    certificates.retain(|signed| signed.certificate().key == key);
+    Ok(RevocationPlan { revocation, member, certificates, logs: held })
 }
 
 fn last_entry(log: &Value) -> anyhow::Result<Option<(Seq, EntryHash)>> {

@@ -13,6 +13,7 @@ use vatra_model::exercise::TITLE_PREFIX;
 use vatra_model::schema::enums::{Assessment, Severity, Tlp};
 use vatra_model::view::AlertView;
 use vatra_model::{MemberCode, RecordId, WallMs};
+use vatra_node::privileges::as_owner;
 
 use super::script::{CUT_ID_PREFIX, ExerciseTime, Script, Stage, Step, Target, codes};
 use super::{ExerciseState, all_pages, html};
@@ -249,7 +250,7 @@ pub(super) fn run(
         &script.map(|path| Script::read(path, &state.exercise)).transpose()?.unwrap_or_default(),
     )?;
     if let Some(file) = file {
-        std::fs::write(file, html::page(&report)).with_context(|| file.display().to_string())?;
+        as_owner(file, || std::fs::write(file, html::page(&report))).with_context(|| file.display().to_string())?;
     }
     if !report.incomplete.is_empty() {
         print::warning(&format!("responses from {} may not have reached this node yet", codes(&report.incomplete)));

@@ -8,6 +8,7 @@ use std::time::SystemTime;
 
 use anyhow::Context;
 use serde_json::Value;
+use vatra_node::privileges::as_owner;
 
 use super::{ImportArgs, import_file};
 use crate::cli::api::ApiError;
@@ -69,7 +70,7 @@ fn due_files(
     files: &mut BTreeMap<PathBuf, FileState>,
     is_first: bool,
 ) -> anyhow::Result<Vec<(PathBuf, FileVersion)>> {
-    let present = scan(path)?;
+    let present = as_owner(path, || scan(path))?;
     files.retain(|file, _| present.contains_key(file));
     let mut due = Vec::new();
     for (file, version) in present {
