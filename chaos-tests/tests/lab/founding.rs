@@ -100,7 +100,7 @@ fn fourth_member_joins_running_federation_without_restarts() -> anyhow::Result<(
     countries.request(3, "EE")?;
     countries.run_ok("charter new --dir @lt-1 --member @ee.join --out @draft")?;
     let output = countries.run_ok("charter show @draft")?.stdout;
-    ensure!(output.contains("EE joins as member: Centre of EE; fingerprint "), "{output}");
+    ensure!(output.contains(r#"EE joins as member: "Centre of EE"; fingerprint "#), "{output}");
     ensure!(output.contains("0 of 2 required signatures; eligible signers: LT, PL, UA"), "{output}");
     countries.expect_error("join accept @draft --dir @ee-1", "is a draft of epoch 3 of a charter; expected a")?;
     fs::copy(countries.path("draft"), countries.path("copy"))?;
