@@ -13,13 +13,14 @@ use std::fmt;
 use minicbor::{Decoder, Encoder};
 use thiserror::Error;
 
-use decode::RawChange;
+use decode::{RawChange, find_token_name};
 use encode::{encode_create, encode_edit, encode_open};
 use keys::KEY_TYPE;
 
 use crate::audience::Audience;
 use crate::ids::{AudienceId, ChangeId, EntryHash, Incarnation, LogId, MemberCode, RecordId, Seq, digest16};
 use crate::limits::CHANGE_BYTES_MAX;
+use crate::schema::check;
 use crate::time::{Hlc, WALL_MS_MAX, WallMs};
 
 /// Register that holds the wall-clock time of a create whose HLC timestamp is ahead of the clock.
@@ -28,6 +29,8 @@ pub const ISSUED_AT: &str = "issued_at";
 pub const MODIFIED_AT: &str = "modified_at";
 /// Register that holds the serial number a site assigned to an alert, such as `UA-2026-000142`. Drafts cannot set it.
 pub const SERIAL: &str = "serial";
+/// Register that holds the TLP label of an alert or contact.
+pub const TLP: &str = "tlp";
 
 /// One change in a log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -288,16 +291,30 @@ impl Change {
     /// Encodes the change as CBOR.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
+        self.encode_attributed(None)
+    }
+
+    /// Encodes the change as CBOR. A create or edit also records the name of the API token that requested it.
+    ///
+    /// The name has no effect on the record, so [`Change::decode`] skips it. Read it with [`Change::token_name`].
+    #[must_use]
+    pub fn encode_attributed(&self, token_name: Option<&str>) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(1024);
         let mut e = Encoder::new(&mut bytes);
         match self {
-            Change::Create(create) => encode_create(&mut e, create),
-            Change::Edit(edit) => encode_edit(&mut e, edit),
+            Change::Create(create) => encode_create(&mut e, create, token_name),
+            Change::Edit(edit) => encode_edit(&mut e, edit, token_name),
             Change::Open(open) => encode_open(&mut e, open),
             Change::Unknown { kind } => e.map(1).and_then(|e| e.u64(KEY_TYPE)).and_then(|e| e.u64(*kind)).map(|_| ()),
         }
         .expect("writing to a Vec cannot fail");
         bytes
+    }
+
+    /// Returns the token name in an encoded change, or `None` if there is none or it is not a valid line of text.
+    #[must_use]
+    pub fn token_name(bytes: &[u8]) -> Option<&str> {
+        find_token_name(&mut Decoder::new(bytes)).filter(|name| check::line("", name).is_ok())
     }
 
     /// Decodes a change that occupies all of `bytes`.
@@ -322,6 +339,22 @@ impl fmt::Display for SectionId {
         match self {
             SectionId::Core => f.write_str("core"),
             SectionId::Response(member) => write!(f, "response({member})"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn token_name_is_optional_and_does_not_affect_decoding() {
+        let ops = vec![Op::Add { set: "sectors".into(), key: "energy".into(), value: Value::Bool(true) }];
+        let (record, deps) = (RecordId([1; 16]), vec![ChangeId([2; 16])]);
+        let change = Change::Edit(Edit { record, section: SectionId::Core, deps, ops, audience: None });
+        for (written, read) in [(None, None), (Some("night desk"), Some("night desk")), (Some("two\nlines"), None)] {
+            let bytes = change.encode_attributed(written);
+            assert_eq!((Change::decode(&bytes).as_ref(), Change::token_name(&bytes)), (Ok(&change), read));
         }
     }
 }

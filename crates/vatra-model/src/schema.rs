@@ -55,6 +55,8 @@ pub enum Join {
     Newest,
     /// The maximum in the order of the field's enum wins. All concurrent values are listed as a conflict.
     Highest,
+    /// The maximum of all values ever assigned wins, concurrent or not (a max-register). There are no conflicts.
+    Monotonic,
     /// The minimum wins. All concurrent values are listed as a conflict.
     Lowest,
     /// The value with the latest time wins.
@@ -132,6 +134,7 @@ impl SectionSchema {
 
 const NEWEST: Rule = Rule::Register(Join::Newest);
 const HIGHEST: Rule = Rule::Register(Join::Highest);
+const MONOTONIC: Rule = Rule::Register(Join::Monotonic);
 const LOWEST: Rule = Rule::Register(Join::Lowest);
 const LATEST: Rule = Rule::Register(Join::Latest);
 const IMMUTABLE: Rule = Rule::Register(Join::Immutable);
@@ -170,7 +173,7 @@ const ALERT: &[(&str, Rule)] = &[
     ("supersedes", ADD_WINS),
     ("timeline", GROW_ONLY),
     ("title", NEWEST),
-    ("tlp", HIGHEST),
+    ("tlp", MONOTONIC),
     ("translations", ADD_WINS),
     ("urgency", NEWEST),
     ("vulnerabilities", ADD_WINS),
@@ -221,7 +224,7 @@ const CONTACT: &[(&str, Rule)] = &[
     ("team", NEWEST),
     ("team_type", NEWEST),
     ("ti_status", NEWEST),
-    ("tlp", HIGHEST),
+    ("tlp", MONOTONIC),
     ("tlp_clearance", LOWEST),
     ("tz", NEWEST),
     ("valid_from", NEWEST),

@@ -395,7 +395,7 @@ pub fn tombstone_json(record: RecordId, kind: RecordKind) -> Arc<[u8]> {
 }
 
 impl DecodedEntry {
-    /// Decodes change `index`. This is the only place where sealed changes are decrypted.
+    /// Decodes change `index`. Sealed changes are decrypted only here and in [`Self::token_name`].
     ///
     /// # Errors
     /// Fails if the change does not exist, was erased or is malformed, or if it is sealed and cannot be decrypted.
@@ -417,6 +417,16 @@ impl DecodedEntry {
             plain => Ok(Change::decode(&plain.context("failed to decrypt a sealed change")?)?
                 .with_audience(key.readers().audience())),
         }
+    }
+
+    /// Returns the name of the API token that requested change `index`, if the change records one and is readable.
+    pub fn token_name(&self, index: u16) -> Option<String> {
+        let bytes = self.entry.changes.get(usize::from(index))?.bytes()?;
+        if !self.origin.is_sealed() {
+            return Change::token_name(bytes).map(str::to_owned);
+        }
+        let key = self.origin.key()?;
+        Change::token_name(&UNPACKER.with_borrow_mut(|packer| key.open(packer, bytes)).ok()?).map(str::to_owned)
     }
 
     /// Returns the reference by which statements identify change `index`.

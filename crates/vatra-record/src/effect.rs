@@ -1,7 +1,7 @@
 //! Maps operations to their effect under the schema's merge rules. Shared by the Automerge path and the fast path.
 
-use vatra_model::change::{Op, Value};
-use vatra_model::schema::enums::AlertStatus;
+use vatra_model::change::{Op, TLP, Value};
+use vatra_model::schema::enums::{AlertStatus, Tlp};
 use vatra_model::schema::{Join, Rule, SectionSchema, SetJoin};
 
 /// Address of a value in a section: a register or a set element.
@@ -95,6 +95,27 @@ pub(crate) fn assigned_status(schema: Option<SectionSchema>, ops: &[Op]) -> Opti
         Op::Set { field, value: Value::Null } if field == "status" => Some(AlertStatus::Active),
         _ => None,
     })
+}
+
+/// Returns the TLP label that a change assigns to its record, if any. Every create of an alert or contact assigns one.
+///
+/// An unreadable label counts as TLP:AMBER+STRICT, and so does a missing one in the create of an alert. Contacts are
+/// shared with the community by default.
+pub(crate) fn assigned_label(schema: Option<SectionSchema>, kind: ChangeKind, ops: &[Op]) -> Option<Tlp> {
+    let default = match schema? {
+        SectionSchema::Alert => Tlp::AmberStrict,
+        SectionSchema::Contact => Tlp::Green,
+        SectionSchema::Response | SectionSchema::Part => return None,
+    };
+    let value = ops.iter().rev().find_map(|op| match op {
+        Op::Set { field, value } if field == TLP => Some(value),
+        _ => None,
+    });
+    match value {
+        None | Some(Value::Null) => (kind == ChangeKind::Create).then_some(default),
+        Some(Value::Text(text)) => Tlp::find(text).or(Some(Tlp::AmberStrict)),
+        Some(Value::Bool(_) | Value::Int(_)) => Some(Tlp::AmberStrict),
+    }
 }
 
 /// Returns whether `ops` only set the status.

@@ -1,8 +1,8 @@
-//! Causal graph (DAG) of a section's changes: heads, causal history, and the merge rule for an alert's status.
+//! Causal graph (DAG) of a section's changes: heads, causal history, and the merge rules for the status and label.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use vatra_model::schema::enums::AlertStatus;
+use vatra_model::schema::enums::{AlertStatus, Tlp};
 use vatra_model::{ChangeId, Hlc, MemberCode, NodeKey};
 
 use crate::document::DerivedHash;
@@ -22,6 +22,8 @@ pub(crate) struct Node {
     pub(crate) is_newer: bool,
     /// Status that the change assigns to the alert, if any.
     pub(crate) status: Option<AlertStatus>,
+    /// TLP label that the change assigns to the record, if any.
+    pub(crate) label: Option<Tlp>,
     pub(crate) outcome: Outcome,
 }
 
@@ -143,6 +145,11 @@ impl Graph {
             }
         }
         hashes.into_iter().collect()
+    }
+
+    /// Returns the strictest label that any applied change assigns, so that no edit can lower it (ADR 0062).
+    pub(crate) fn label(&self) -> Option<Tlp> {
+        self.applied().filter_map(|(_, node)| node.label).max()
     }
 
     /// Merges the status of the alert.

@@ -16,7 +16,8 @@
 //! | Rule | Example fields |
 //! |---|---|
 //! | last-writer-wins, by hybrid logical clock | `title`, `body` |
-//! | maximum or minimum (join semilattice) | `severity`, `tlp`, `expires`, `confidence` |
+//! | maximum or minimum (join semilattice) | `severity`, `expires`, `confidence` |
+//! | maximum of all values ever assigned | `tlp` |
 //! | add-wins set | `sectors`, `indicators` |
 //! | remove-wins set | `phones`, `emails`, `keys` |
 //! | grow-only set | `timeline`, `sightings` |

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 use sha2::{Digest as _, Sha256};
 use vatra_model::change::{ISSUED_AT, IdSource, MODIFIED_AT, RecordKind, Value, wall_time};
-use vatra_model::schema::enums::AlertStatus;
+use vatra_model::schema::enums::{AlertStatus, Tlp};
 use vatra_model::time::WallMs;
 use vatra_model::view::{View, WallUs};
 use vatra_model::{ChangeId, Hlc, MemberCode, RecordId, SectionId};
@@ -51,6 +51,8 @@ pub(crate) struct SectionMeta {
 pub(crate) struct CoreMeta {
     pub(crate) section: SectionMeta,
     pub(crate) merged_status: MergedStatus,
+    /// The strictest TLP label that a change has assigned. `None` for a part.
+    pub(crate) label: Option<Tlp>,
     /// HLC timestamp of the earliest create.
     pub(crate) created: Hlc,
 }
@@ -62,8 +64,12 @@ pub(crate) fn view(id: RecordId, identity: &Identity, sections: &BTreeMap<Sectio
     let owned = core.document.cells();
     let mut cells = cells(core, &owned);
     sort_cells(&mut cells);
-    let core_meta =
-        CoreMeta { section: section_meta(core, &cells), merged_status: core.graph.merged_status(), created };
+    let core_meta = CoreMeta {
+        section: section_meta(core, &cells),
+        merged_status: core.graph.merged_status(),
+        label: core.graph.label(),
+        created,
+    };
     let mut responses = BTreeMap::new();
     for (section_id, section) in sections {
         let SectionId::Response(member) = section_id else { continue };
@@ -138,6 +144,10 @@ struct ViewHeader<'a> {
 }
 
 impl ViewHeader<'_> {
+    fn label(&self) -> Tlp {
+        self.core.label.unwrap_or(Tlp::AmberStrict)
+    }
+
     fn external_id(&self) -> Option<String> {
         match &self.identity.id_source {
             IdSource::Nonce(_) => None,

@@ -9,7 +9,7 @@ use vatra_model::schema::SectionSchema;
 use vatra_model::{ChangeId, Hlc, MemberCode, NodeKey, RecordId, SectionId};
 
 use crate::document::{DerivedHash, Document, Write};
-use crate::effect::{ChangeKind, Effect, assigned_status, effect_of, only_status, weight};
+use crate::effect::{ChangeKind, Effect, assigned_label, assigned_status, effect_of, only_status, weight};
 use crate::graph::{Graph, Node, Outcome};
 use crate::record::{ApplyOutcome, QuarantineReason};
 
@@ -105,6 +105,7 @@ impl Section {
             is_create: change.kind == ChangeKind::Create,
             is_newer,
             status: assigned_status(schema, &change.ops),
+            label: assigned_label(schema, change.kind, &change.ops),
             outcome,
         };
         self.graph.insert(id, node);

@@ -12,7 +12,7 @@ use thiserror::Error;
 use vatra_model::change::{Change, Create, Edit, IdSource, RecordKind};
 use vatra_model::exercise::Exercise;
 use vatra_model::limits::PENDING_CHANGES_MAX;
-use vatra_model::schema::enums::AlertStatus;
+use vatra_model::schema::enums::{AlertStatus, Tlp};
 use vatra_model::{Audience, ChangeId, MemberCode, NodeKey, RecordId, SectionId};
 
 use crate::authority::Identity;
@@ -24,7 +24,7 @@ use crate::section::{Section, SectionChange};
 use crate::snapshot::bytes::{Reader, Writer};
 
 /// Snapshot version. Increment it when the layout, the schema or the Automerge version changes.
-const VERSION: u8 = 1;
+const VERSION: u8 = 2;
 
 /// Failure to load a snapshot.
 ///
@@ -218,8 +218,8 @@ fn read_section(r: &mut Reader<'_>, record: RecordId) -> Result<(SectionId, Sect
 
 const FLAG_CREATE: u8 = 1;
 const FLAG_NEWER: u8 = 2;
-/// Code for a change that sets no status. No `AlertStatus` has this number.
-const NO_STATUS: u8 = u8::MAX;
+/// Code for a change that sets no status, or no label. No `AlertStatus` or `Tlp` has this number.
+const UNSET: u8 = u8::MAX;
 
 fn write_node(w: &mut Writer, origins: &[NodeKey], id: &ChangeId, node: &Node) {
     w.raw(&id.0);
@@ -231,7 +231,8 @@ fn write_node(w: &mut Writer, origins: &[NodeKey], id: &ChangeId, node: &Node) {
     let create = if node.is_create { FLAG_CREATE } else { 0 };
     let newer = if node.is_newer { FLAG_NEWER } else { 0 };
     w.u8(create | newer);
-    w.u8(node.status.map_or(NO_STATUS, |status| status as u8));
+    w.u8(node.status.map_or(UNSET, |status| status as u8));
+    w.u8(node.label.map_or(UNSET, |label| label as u8));
     match node.outcome {
         Outcome::Derived(hash) => {
             w.u8(0);
@@ -251,8 +252,12 @@ fn read_node(r: &mut Reader<'_>, origins: &[NodeKey]) -> Result<(ChangeId, Node)
     let weight = u32::try_from(r.u64()?).map_err(|_| corrupt("invalid weight"))?;
     let flags = r.u8()?;
     let status = match r.u8()? {
-        NO_STATUS => None,
+        UNSET => None,
         number => Some(*AlertStatus::ALL.get(usize::from(number)).ok_or(corrupt("invalid status"))?),
+    };
+    let label = match r.u8()? {
+        UNSET => None,
+        number => Some(*Tlp::ALL.get(usize::from(number)).ok_or(corrupt("invalid label"))?),
     };
     let outcome = match r.u8()? {
         0 => Outcome::Derived(r.array()?),
@@ -261,7 +266,7 @@ fn read_node(r: &mut Reader<'_>, origins: &[NodeKey]) -> Result<(ChangeId, Node)
         _ => return Err(corrupt("invalid outcome")),
     };
     let (is_create, is_newer) = (flags & FLAG_CREATE != 0, flags & FLAG_NEWER != 0);
-    Ok((id, Node { author, origin, hlc, deps, weight, is_create, is_newer, status, outcome }))
+    Ok((id, Node { author, origin, hlc, deps, weight, is_create, is_newer, status, label, outcome }))
 }
 
 fn write_deps(w: &mut Writer, deps: &[ChangeId]) {

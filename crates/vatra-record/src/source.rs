@@ -4,10 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use vatra_model::SectionId;
-use vatra_model::change::{ISSUED_AT, MODIFIED_AT, Op, SERIAL, Value};
+use vatra_model::change::{ISSUED_AT, MODIFIED_AT, Op, SERIAL, TLP, Value};
 use vatra_model::schema::{Join, Rule, SectionSchema, SetJoin};
 
-use crate::effect::{ChangeKind, Effect, FieldKey, effect_of};
+use crate::effect::{ChangeKind, Effect, FieldKey, assigned_label, effect_of};
 use crate::record::Record;
 
 /// Result of merging a new version from the source into a record.
@@ -15,7 +15,8 @@ use crate::record::Record;
 pub struct SourceChanges {
     /// Operations of the edit that applies the source's changes.
     pub ops: Vec<Op>,
-    /// Fields that the source and a local edit changed differently. They keep the local value.
+    /// Fields that the source and a local edit changed differently, and a label that the source lowered. They keep
+    /// the local value.
     pub kept: BTreeSet<String>,
 }
 
@@ -26,11 +27,21 @@ impl Record {
     ///
     /// `before` contains the operations of all earlier imports, oldest first. `now` contains the operations of a create
     /// for the new version. If `is_partial` is set, set elements that are absent from `now` are kept.
+    ///
+    /// The label is not merged in this way: the stricter of the source's label and the current one applies.
     #[must_use]
     pub fn source_changes(&self, before: &[Op], now: &[Op], is_partial: bool) -> SourceChanges {
         let mut changes = SourceChanges::default();
         let schema = self.identity.as_ref().and_then(|identity| SectionSchema::of(identity.kind, SectionId::Core));
         let (Some(schema), Some(core)) = (schema, self.sections.get(&SectionId::Core)) else { return changes };
+        let [old_label, new_label] = [before, now].map(|ops| assigned_label(Some(schema), ChangeKind::Create, ops));
+        if new_label > core.graph.label() {
+            changes.ops.extend(
+                new_label.map(|label| Op::Set { field: TLP.to_owned(), value: Value::Text(label.to_string()) }),
+            );
+        } else if new_label < core.graph.label() && new_label != old_label {
+            changes.kept.insert(TLP.to_owned());
+        }
         let (before, now) = (state(schema, before), state(schema, now));
         let cells = core.document.cells();
         let mut local: BTreeMap<FieldKey<'_>, Vec<&Value>> = BTreeMap::new();
@@ -77,10 +88,11 @@ fn state(schema: SectionSchema, ops: &[Op]) -> State<'_> {
     state
 }
 
-/// Returns whether imports may update a field. Immutable fields, the status and metadata are excluded.
+/// Returns whether a field takes part in the three-way merge. Immutable fields, the label, the status and metadata are
+/// excluded.
 fn is_source_controlled(schema: SectionSchema, field: &FieldKey<'_>) -> bool {
     let is_fixed = schema.rule(field.name) == Some(Rule::Register(Join::Immutable));
-    !is_fixed && !matches!(field.name, ISSUED_AT | MODIFIED_AT | SERIAL | "status" | "source_states")
+    !is_fixed && !matches!(field.name, ISSUED_AT | MODIFIED_AT | SERIAL | TLP | "status" | "source_states")
 }
 
 fn is_grow_only(schema: SectionSchema, field: &FieldKey<'_>) -> bool {

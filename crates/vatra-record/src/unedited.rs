@@ -8,7 +8,7 @@ use vatra_model::view::View;
 use vatra_model::{ChangeId, Hlc, MemberCode, RecordId};
 
 use crate::authority::Identity;
-use crate::effect::{ChangeKind, Effect, assigned_status, effect_of};
+use crate::effect::{ChangeKind, Effect, assigned_label, assigned_status, effect_of};
 use crate::graph::MergedStatus;
 use crate::project::{self, Cell, CoreMeta, SectionMeta};
 
@@ -43,6 +43,7 @@ pub fn view_of_create(record: RecordId, id: ChangeId, author: MemberCode, hlc: H
             (RecordKind::Alert, Some(status)) => MergedStatus { status, ..MergedStatus::active() },
             _ => MergedStatus::active(),
         },
+        label: assigned_label(schema, ChangeKind::Create, &create.ops),
         created: hlc,
     };
     project::assemble(record, &identity, &cells, core, BTreeMap::new())

@@ -120,6 +120,17 @@ impl RawChange {
     }
 }
 
+/// Finds the token name among the top-level keys of a change.
+pub(super) fn find_token_name<'b>(d: &mut Decoder<'b>) -> Option<&'b str> {
+    for _ in 0..cbor::map(d, "keys", CHANGE_KEYS_MAX).ok()? {
+        if cbor::unsigned(d, "a key").ok()? == KEY_TOKEN_NAME {
+            return d.str().ok();
+        }
+        cbor::skip(d, "a value").ok()?;
+    }
+    None
+}
+
 fn read_bytes(d: &mut Decoder<'_>, what: &'static str) -> Result<Vec<u8>, ChangeError> {
     d.bytes().map(<[u8]>::to_vec).map_err(|_| ChangeError::Malformed { what })
 }

@@ -9,8 +9,8 @@ use super::{Create, Edit, IdSource, LogOpen, Op, SectionId, Value};
 pub(super) type EncodeResult = Result<(), minicbor::encode::Error<std::convert::Infallible>>;
 pub(super) type Writer<'a> = Encoder<&'a mut Vec<u8>>;
 
-pub(super) fn encode_create(e: &mut Writer<'_>, create: &Create) -> EncodeResult {
-    e.map(5)?.u64(KEY_TYPE)?.u64(TYPE_CREATE)?;
+pub(super) fn encode_create(e: &mut Writer<'_>, create: &Create, token_name: Option<&str>) -> EncodeResult {
+    e.map(5 + u64::from(token_name.is_some()))?.u64(KEY_TYPE)?.u64(TYPE_CREATE)?;
     e.u64(KEY_KIND)?.u8(create.kind as u8)?;
     e.u64(KEY_WRITERS)?.array(create.writers.len() as u64)?;
     for writer in &create.writers {
@@ -20,15 +20,16 @@ pub(super) fn encode_create(e: &mut Writer<'_>, create: &Create) -> EncodeResult
         IdSource::Nonce(nonce) => e.u64(KEY_NONCE)?.bytes(nonce)?,
         IdSource::External(text) => e.u64(KEY_EXTERNAL)?.str(text)?,
     };
-    encode_ops(e, &create.ops)
+    encode_ops(e, &create.ops)?;
+    encode_token_name(e, token_name)
 }
 
-pub(super) fn encode_edit(e: &mut Writer<'_>, edit: &Edit) -> EncodeResult {
+pub(super) fn encode_edit(e: &mut Writer<'_>, edit: &Edit, token_name: Option<&str>) -> EncodeResult {
     let section = match edit.section {
         SectionId::Core => None,
         SectionId::Response(member) => Some(member),
     };
-    e.map(4 + u64::from(section.is_some()))?.u64(KEY_TYPE)?.u64(TYPE_EDIT)?;
+    e.map(4 + u64::from(section.is_some()) + u64::from(token_name.is_some()))?.u64(KEY_TYPE)?.u64(TYPE_EDIT)?;
     e.u64(KEY_RECORD)?.bytes(&edit.record.0)?;
     if let Some(member) = section {
         e.u64(KEY_SECTION)?.str(member.as_str())?;
@@ -37,7 +38,15 @@ pub(super) fn encode_edit(e: &mut Writer<'_>, edit: &Edit) -> EncodeResult {
     for dep in &edit.deps {
         e.bytes(&dep.0)?;
     }
-    encode_ops(e, &edit.ops)
+    encode_ops(e, &edit.ops)?;
+    encode_token_name(e, token_name)
+}
+
+fn encode_token_name(e: &mut Writer<'_>, token_name: Option<&str>) -> EncodeResult {
+    if let Some(name) = token_name {
+        e.u64(KEY_TOKEN_NAME)?.str(name)?;
+    }
+    Ok(())
 }
 
 pub(super) fn encode_open(e: &mut Writer<'_>, open: &LogOpen) -> EncodeResult {

@@ -32,7 +32,7 @@ pub struct AlertPatch {
     #[serde(skip_serializing_if = "Patched::is_keep")]
     #[schemars(with = "Severity")]
     pub severity: Patched<Severity>,
-    /// TLP 2.0 label. Cannot be `null`.
+    /// TLP 2.0 label. It can only be raised: to lower it, readdress the alert.
     #[serde(skip_serializing_if = "Patched::is_keep")]
     #[schemars(with = "Tlp")]
     pub tlp: Patched<Tlp>,

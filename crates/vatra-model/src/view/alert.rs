@@ -79,7 +79,7 @@ pub struct AlertView {
     /// Confidence as a percentage. The lowest of concurrent values wins.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub confidence: Option<u8>,
-    /// TLP 2.0 label. The most restrictive of concurrent values wins.
+    /// TLP 2.0 label. It can be raised but never lowered.
     pub tlp: Tlp,
     /// Time from which the alert applies.
     #[serde(default, skip_serializing_if = "Option::is_none")]

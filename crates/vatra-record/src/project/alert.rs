@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use vatra_model::change::Value;
 use vatra_model::exercise::TITLE_PREFIX;
 use vatra_model::schema::alert_elements::{Translation, write_element};
-use vatra_model::schema::enums::{Action, AlertKind, AlertStatus, Certainty, Handling, Sector, Severity, Tlp, Urgency};
+use vatra_model::schema::enums::{Action, AlertKind, AlertStatus, Certainty, Handling, Sector, Severity, Urgency};
 use vatra_model::schema::{BODY_BYTES_MAX, CONFIDENCE_MAX, INDICATORS_TOTAL_MAX, PARTS_MAX, check};
 use vatra_model::view::{AlertView, Scalar};
 use vatra_model::{Class, MemberCode, RecordId};
@@ -81,8 +81,7 @@ fn default_view(header: &ViewHeader<'_>) -> AlertView {
         urgency: None,
         certainty: None,
         confidence: None,
-        // A missing or unreadable label defaults to TLP:AMBER+STRICT.
-        tlp: Tlp::AmberStrict,
+        tlp: header.label(),
         effective: None,
         onset: None,
         expires: None,
@@ -134,7 +133,7 @@ fn read_register(view: &mut AlertView, merger: &mut Merger, group: &[Cell<'_>]) 
             let show = |percent: &u8| Scalar::Int(i64::from(*percent));
             view.confidence = merger.highest(group, percent, show, |percent| std::cmp::Reverse(*percent));
         }
-        "tlp" => view.tlp = merger.highest(group, enum_value(Tlp::find), as_text, |tlp| *tlp).unwrap_or(view.tlp),
+        "tlp" => merger.check_label(group),
         "effective" => view.effective = merger.newest(group, time, as_text),
         "onset" => view.onset = merger.newest(group, time, as_text),
         "expires" => view.expires = merger.highest(group, time, as_text, |at| *at),

@@ -54,8 +54,7 @@ fn default_view(header: &ViewHeader<'_>) -> ContactView {
         tz: None,
         holidays: None,
         shifts: Vec::new(),
-        // Rosters are shared with the community by default.
-        tlp: Tlp::Green,
+        tlp: header.label(),
         tlp_clearance: None,
         groups: Vec::new(),
         valid_from: None,
@@ -75,7 +74,6 @@ fn default_view(header: &ViewHeader<'_>) -> ContactView {
 
 fn read_register(view: &mut ContactView, merger: &mut Merger, group: &[Cell<'_>]) {
     let Some(cell) = group.first() else { return };
-    let tlp = enum_value(Tlp::find);
     match cell.field.name {
         "status" => {
             let status = merger.highest(group, enum_value(ContactStatus::find), as_text, |status| *status);
@@ -92,14 +90,9 @@ fn read_register(view: &mut ContactView, merger: &mut Merger, group: &[Cell<'_>]
         "hours" => view.hours = merger.newest(group, hours, |hours| Scalar::Text(write_element(hours))),
         "tz" => view.tz = merger.newest(group, line, as_text),
         "holidays" => view.holidays = merger.newest(group, long_text::<NOTE_BYTES_MAX>, as_text),
-        "tlp" => {
-            let found = merger.highest(group, &tlp, as_text, |tlp| *tlp);
-            // An unreadable label defaults to TLP:AMBER+STRICT.
-            let unreadable = group.iter().all(|cell| *cell.value != Value::Null);
-            view.tlp = found.unwrap_or(if unreadable { Tlp::AmberStrict } else { view.tlp });
-        }
+        "tlp" => merger.check_label(group),
         "tlp_clearance" => {
-            view.tlp_clearance = merger.highest(group, &tlp, as_text, |tlp| std::cmp::Reverse(*tlp));
+            view.tlp_clearance = merger.highest(group, enum_value(Tlp::find), as_text, |tlp| std::cmp::Reverse(*tlp));
         }
         "valid_from" => view.valid_from = merger.newest(group, time, as_text),
         "valid_until" => view.valid_until = merger.highest(group, time, as_text, |at| *at),

@@ -8,6 +8,7 @@ use std::fmt::Display;
 use vatra_model::change::Value;
 use vatra_model::schema::alert_elements::{Element, IsNewer, Keyed, read_element, write_element};
 use vatra_model::schema::check::CheckResult;
+use vatra_model::schema::enums::Tlp;
 use vatra_model::schema::{CONFLICT_VALUES_MAX, check};
 use vatra_model::time::{WALL_MS_MAX, WallMs};
 use vatra_model::view::{Conflicts, Scalar};
@@ -101,6 +102,13 @@ impl Merger {
             self.record_conflict(cell.field, candidates.iter().map(scalar).collect());
         }
         candidates
+    }
+
+    /// Notes a TLP label that this version does not know. The label itself is merged in the causal graph.
+    pub(super) fn check_label(&mut self, group: &[Cell<'_>]) {
+        for cell in group.iter().filter(|cell| *cell.value != Value::Null) {
+            self.is_newer |= !matches!(cell.value, Value::Text(text) if Tlp::find(text).is_some());
+        }
     }
 
     pub(super) fn record_conflict(&mut self, field: FieldKey<'_>, mut values: Vec<Scalar>) {

@@ -215,3 +215,23 @@ fn latest_acknowledgement_wins() {
     assert_eq!(merged.seen_at, Some(WallMs(500)));
     assert_eq!(merged.version, [id(2), id(3)]);
 }
+
+#[test]
+fn no_edit_lowers_the_label() {
+    let raised = [create(1, 0, alert_ops()), edit(2, "UA", 1, &[1], vec![set("tlp", "red")])];
+    for author in ["UA", "LT"] {
+        for op in [set("tlp", "clear"), set("tlp", "green"), set("tlp", "purple"), clear("tlp")] {
+            // The edit either follows the raise or is concurrent with it.
+            for dep in [2, 1] {
+                let changes = [&raised[..], &[edit(3, author, 2, &[dep], vec![op.clone()])]].concat();
+                let view = alert_of(&changes);
+                assert_eq!((view.tlp, view.conflicts.len()), (Tlp::Red, 0), "{author} {op:?} {dep}");
+                let loaded =
+                    vatra_record::Record::load(&crate::support::built(&changes).save()).expect("valid snapshot");
+                assert_eq!(crate::support::alert(&loaded).tlp, Tlp::Red);
+            }
+        }
+    }
+    let unlabelled = [create(1, 0, Vec::new()), edit(2, "LT", 1, &[1], vec![set("tlp", "clear")])];
+    assert_eq!(alert_of(&unlabelled).tlp, Tlp::AmberStrict);
+}

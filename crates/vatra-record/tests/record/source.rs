@@ -77,3 +77,16 @@ fn explicit_time_overrides_hlc_that_is_ahead() {
     let view = alert(&built(&[signed, later]));
     assert_eq!((view.issued_at, view.modified_at.to_ms()), (corrected, WallMs(corrected.0 + 5)));
 }
+
+#[test]
+fn reimport_applies_the_stricter_label() {
+    let before = alert_ops();
+    let record = built(&[create(1, 0, before.clone()), edit(2, "UA", 1, &[1], vec![set("tlp", "amber")])]);
+    let merge = |label| {
+        let changes = record.source_changes(&before, &source_ops(vec![set("tlp", label)]), false);
+        (changes.ops, Vec::from_iter(changes.kept))
+    };
+    assert_eq!(merge("red"), (vec![set("tlp", "red")], vec![]), "a local label does not block a stricter one");
+    assert_eq!(merge("clear"), (vec![], vec!["tlp".to_owned()]));
+    assert_eq!(merge("green"), (vec![], vec![]), "the source did not change its label");
+}
