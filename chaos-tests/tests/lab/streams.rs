@@ -106,15 +106,19 @@ fn grouped_stream_switches_to_remaining_active_alert() -> anyhow::Result<()> {
     let corpus = Corpus::load()?;
     let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
     let mut alert = corpus.alert(1);
-    alert["external_id"] = "item:1".into();
-    let ids = [lab.client(0).publish(&alert)?.id, lab.client(1).publish(&alert)?.id];
+    (alert["kind"], alert["vulnerabilities"]) = ("vulnerability".into(), json!(["CVE-2026-1234"]));
+    let mut publish = |external_id: &str| {
+        alert["external_id"] = external_id.into();
+        lab.client(1).publish(&alert)
+    };
+    let ids = [publish("kev:1")?.id, publish("csaf:1")?.id];
     lab.wait_alert_count(2, SECONDS_MAX)?;
     let follower = lab.client(0).follow(Start::Query("from=start&grouped=true&status=active"))?;
     follower.wait(SECONDS_MAX, "one of the two", |events| created(events).len() == 1)?;
     let emitted = created(&follower.events());
     let (owner, other) = if emitted.contains(&ids[0]) { (0, 1) } else { (1, 0) };
     let cancel = format!("/api/v1/alerts/{}/cancel", ids[owner]);
-    lab.client(owner).post(&cancel, &json!({}))?.expect_status(200)?;
+    lab.client(1).post(&cancel, &json!({}))?.expect_status(200)?;
     follower.wait(SECONDS_MAX, "the event for the cancelled alert", |events| {
         events.iter().any(|event| event.kind == "vatra.alert.left")
     })?;

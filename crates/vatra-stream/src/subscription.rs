@@ -214,7 +214,7 @@ impl Subscription {
         self
     }
 
-    /// Deduplicates alerts that several members publish about the same item. After the first, another member's alert is
+    /// Deduplicates the alerts that one member publishes about the same item. After the first, another alert is
     /// delivered only if it is more severe or the delivered alert has ended.
     #[must_use]
     pub fn once_per_item(mut self) -> Subscription {
@@ -428,7 +428,11 @@ impl Subscription {
                 continue;
             }
             let Some(event) = self.interest.select(event) else { continue };
-            if self.dedup.as_mut().is_some_and(|items| !items.should_deliver(event.summary(), event.has_left())) {
+            if self
+                .dedup
+                .as_mut()
+                .is_some_and(|items| !items.should_deliver(event.visible_record(), event.summary(), event.has_left()))
+            {
                 continue;
             }
             bytes += event.bytes();
@@ -442,7 +446,7 @@ impl Subscription {
     }
 
     /// Inserts a replacement before each buffered event that ends the only delivered alert about an item, if another
-    /// member's alert about that item is still active.
+    /// alert about that item is still active.
     ///
     /// Without this, a dashboard would show no alert for the item. The replacement has the cursor just before that of
     /// the ending event, so a disconnect between the two loses neither.
@@ -461,7 +465,9 @@ impl Subscription {
                 // If the read fails, the replacement is delivered with its next change.
                 let others: Vec<Arc<EncodedEvent>> = read.await.ok().and_then(Result::ok).unwrap_or_default();
                 let next = others.into_iter().find_map(|event| self.interest.select(event));
-                if let Some(next) = next.filter(|next| dedup.should_deliver(next.summary(), false)) {
+                if let Some(next) =
+                    next.filter(|next| dedup.should_deliver(next.visible_record(), next.summary(), false))
+                {
                     self.buffer.insert(index, next);
                     index += 1;
                 }

@@ -42,7 +42,7 @@ pub struct Summary {
     pub sectors: u32,
     /// Member that created the record.
     pub owner: MemberCode,
-    /// Tag shared by alerts of different owners about the same item, or `None` if the record has no such identity.
+    /// Tag shared by the alerts of one owner about the same item, or `None` if the record has no such identity.
     pub item: Option<ItemTag>,
     /// Whether the record is active but past its expiry time. The node sets this, because views do not depend on a
     /// clock.
@@ -53,9 +53,11 @@ pub struct Summary {
     pub ack_hash: u32,
 }
 
-/// Short hash that groups alerts from different members about the same item.
+/// Short hash that groups the alerts of one member about the same item.
 ///
-/// It is derived from the CVE id for a vulnerability alert, and otherwise from the external id.
+/// It is derived from the CVE id for a vulnerability alert, and otherwise from the external id. Any member can choose
+/// those, so the hash also covers the owner and the writers. Otherwise, one member could hide another's alert behind
+/// one that it controls.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ItemTag(pub [u8; 8]);
 
@@ -67,7 +69,8 @@ impl ItemTag {
             _ => None,
         };
         let name = cve.as_deref().or(alert.external_id.as_deref())?;
-        let hash: [u8; 32] = Sha256::digest(name).into();
+        let members: Vec<u8> = [&alert.owner].into_iter().chain(&alert.writers).flat_map(MemberCode::padded).collect();
+        let hash: [u8; 32] = Sha256::new().chain_update(Sha256::digest(members)).chain_update(name).finalize().into();
         let mut tag = [0; 8];
         tag.copy_from_slice(&hash[..8]);
         Some(ItemTag(tag))

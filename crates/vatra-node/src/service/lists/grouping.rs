@@ -1,4 +1,6 @@
-//! Grouping of alerts from different owners about the same item, such as one vulnerability, into a single list row.
+//! Grouping of one member's alerts about the same item, such as one vulnerability, into a single list row.
+//!
+//! An [`ItemTag`] is specific to an owner, so every member's alert has its own row.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{PoisonError, RwLock};
