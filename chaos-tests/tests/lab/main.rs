@@ -17,6 +17,7 @@ mod full_disk;
 mod imports;
 mod incarnations;
 mod joining;
+mod labels;
 mod large_events;
 mod markings;
 mod meshes;

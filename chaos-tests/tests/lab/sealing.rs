@@ -138,8 +138,8 @@ fn invalid_or_unauthorised_audience_is_rejected() -> anyhow::Result<()> {
         assert!(text(&problem, "remedy").contains("readdress"), "{problem}");
     }
     assert_eq!((green.has_alert(&sealed)?, green.alert_count()?), (false, 1));
-    admin.update(&sealed, &json!({"tlp": "green", "title": "Harmless"}))?;
-    assert!(!green.get(&format!("/api/v1/alerts/{sealed}/history"))?.expect_status(200)?.to_string().contains("Wiper"));
+    admin.json(Method::PATCH, &format!("/api/v1/alerts/{sealed}"), &json!({"tlp": "green"}))?.expect_status(403)?;
+    green.get(&format!("/api/v1/alerts/{sealed}/history"))?.expect_status(404)?;
     Ok(())
 }
 

@@ -83,16 +83,15 @@ fn history_before_tlp_downgrade_stays_hidden() -> anyhow::Result<()> {
     let lab = lab_with_tokens()?;
     let (all, cleared) = (lab.client(0), lab.client(0).with_token("clear-subscriber"));
     let id = all.publish(&alert("a name that few may know"))?.id;
-    all.update(&id, &json!({"tlp": "clear", "title": "a public name"}))?;
-    all.update(&id, &json!({"severity": "severe"}))?;
-    let history = |client: &Client| -> anyhow::Result<(usize, String)> {
-        let response = client.get(&format!("/api/v1/alerts/{id}/history"))?.expect_status(200)?;
-        Ok((response["items"].as_array().map_or(0, Vec::len), response.to_string()))
-    };
-    let ((count, whole), (open_count, open)) = (history(all)?, history(&cleared)?);
-    assert_eq!((count, open_count), (3, 3));
-    assert!(whole.contains("few may know") && !open.contains("few may know"), "{open}");
-    assert!(open.contains("a public name") && open.contains("severe"), "{open}");
+    all.update(&id, &json!({"title": "a public name"}))?;
+    let request = json!({"audience": ["@federation"], "tlp": "clear"});
+    let copy = text(&all.post(&format!("/api/v1/alerts/{id}/readdress"), &request)?.expect_status(201)?, "id");
+    all.update(&copy, &json!({"severity": "severe"}))?;
+    let history = |client: &Client, id: &str| client.get(&format!("/api/v1/alerts/{id}/history"));
+    assert!(history(all, &id)?.text.contains("few may know"));
+    history(&cleared, &id)?.expect_status(404)?;
+    let open = history(&cleared, &copy)?.text;
+    assert!(open.contains("a public name") && open.contains("severe") && !open.contains("few may know"), "{open}");
     Ok(())
 }
 

@@ -9,7 +9,7 @@ use vatra_model::limits::MEMBERS_MAX;
 use vatra_model::schema::enums::Tlp;
 use vatra_model::schema::string_schemas::{Line, Token};
 use vatra_model::view::Digest;
-use vatra_model::{Audience, MemberCode};
+use vatra_model::{Audience, MemberCode, RecordId};
 
 use crate::alerts::{check_reason, if_match};
 use crate::api::{Call, to_json_response};
@@ -17,6 +17,7 @@ use crate::audit::with_audit_detail;
 use crate::error::{ServiceError, ServiceErrorKind};
 use crate::problem::Problem;
 use crate::service::{Receipt, Service};
+use crate::{AuditEvent, Caller};
 
 /// The members that would be able to read an alert. A preview writes nothing.
 #[derive(Clone, Debug, Default, Serialize, JsonSchema)]
@@ -46,7 +47,8 @@ pub struct PreviewReader {
     pub reachable: bool,
 }
 
-/// Request to replace an alert with a copy for a different audience.
+/// Request to replace an alert with a copy for a different audience. Only the owner may readdress an alert, and
+/// lowering the label or adding readers requires the operator role.
 #[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ReaddressRequest {
@@ -69,6 +71,18 @@ pub struct ReaddressResult {
     /// Members excluded from the new audience. They keep, or will still receive, the original alert, which is not
     /// recalled.
     pub already_delivered_to: Vec<MemberCode>,
+    /// Fields in which the copy omits text that other members wrote, because it has a lower label or more readers.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub left_out: Vec<String>,
+}
+
+impl AuditEvent {
+    /// Creates the event for a request by `caller` to change the label of `record`.
+    #[must_use]
+    pub fn label_change(caller: &Caller, record: RecordId, from: Tlp, to: Tlp, outcome: &'static str) -> AuditEvent {
+        let subjects = vec![record.to_string(), format!("from={from}"), format!("to={to}")];
+        AuditEvent { outcome, ..AuditEvent::done(format!("token {}", caller.name()), "changeLabel", subjects) }
+    }
 }
 
 /// Summary of the records of one audience that the client may read.

@@ -39,6 +39,9 @@ pub(crate) struct Me<'a> {
     clearance: Tlp,
     /// Whether TAXII and the feeds serve exercises to the client instead of real data.
     exercises: bool,
+    /// The other members to which the client may write. Absent if it is unrestricted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    may_address: Option<&'a [MemberCode]>,
     #[serde(flatten)]
     identity: Identity,
 }
@@ -231,6 +234,7 @@ pub(crate) async fn me<S: Service>(call: Call<S>) -> Result<Response, Problem> {
         role: caller.role().as_str(),
         clearance: caller.clearance(),
         exercises: caller.is_for_exercises(),
+        may_address: caller.may_address(),
         identity,
     };
     Ok(to_json_response(StatusCode::OK, &me))

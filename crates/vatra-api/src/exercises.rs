@@ -141,12 +141,15 @@ impl ExerciseStatus {
     /// # Errors
     /// Returns [`ServiceErrorKind::NotFound`] if no exercise has this name.
     pub fn find<'e>(all: &'e [ExerciseStatus], name: &str) -> Result<&'e ExerciseStatus, ServiceError> {
-        let unknown = || {
-            ServiceError::new(ServiceErrorKind::NotFound, format!("exercise {name:.32} not found on this node"))
-                .with_field("exercise")
-                .with_remedy("list exercises with `vatra exercise status`")
-        };
-        all.iter().rfind(|exercise| exercise.name.eq_ignore_ascii_case(name)).ok_or_else(unknown)
+        all.iter().rfind(|exercise| exercise.name.eq_ignore_ascii_case(name)).ok_or_else(|| Self::not_found(name))
+    }
+
+    /// Returns the error for an exercise that is unknown or above the client's clearance.
+    #[must_use]
+    pub fn not_found(name: &str) -> ServiceError {
+        ServiceError::new(ServiceErrorKind::NotFound, format!("exercise {name:.32} not found on this node"))
+            .with_field("exercise")
+            .with_remedy("list exercises with `vatra exercise status`")
     }
 
     /// Returns the time of the first stop command or the scheduled end, whichever is earlier.
@@ -210,7 +213,7 @@ pub(crate) async fn start<S: Service>(mut call: Call<S>) -> Result<Response, Pro
     };
     let alert = NewAlert { draft, nonce: None, on_existing: OnExisting::Keep };
     call.service().create_alert(&call.caller, alert, IfMatch::default()).await?;
-    let started = controlled_exercise(call.service(), &name).await?;
+    let started = controlled_exercise(call.service(), call.caller.clearance(), &name).await?;
     Ok(with_audit_detail(to_json_response(StatusCode::OK, &started), format!("{name} until {until}")))
 }
 
@@ -224,7 +227,8 @@ pub(crate) async fn control<S: Service>(mut call: Call<S>) -> Result<Response, P
             format!("speed must be 1 to {SPEED_MAX}, and step must be 1 to 32 letters, digits or hyphens"),
         ));
     }
-    let exercise = controlled_exercise(call.service(), call.path_parameter("exercise")).await?;
+    let exercise =
+        controlled_exercise(call.service(), call.caller.clearance(), call.path_parameter("exercise")).await?;
     let now =
         WallMs(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis().try_into().unwrap_or(0));
     // Keep command times strictly increasing, even if this node's clock is behind the previous command.
@@ -240,14 +244,19 @@ pub(crate) async fn control<S: Service>(mut call: Call<S>) -> Result<Response, P
     };
     call.service().update_alert(&call.caller, exercise.announcement, patch, IfMatch::default()).await?;
     Ok(with_audit_detail(
-        to_json_response(StatusCode::OK, &controlled_exercise(call.service(), &exercise.name).await?),
+        to_json_response(
+            StatusCode::OK,
+            &controlled_exercise(call.service(), call.caller.clearance(), &exercise.name).await?,
+        ),
         text,
     ))
 }
 
 /// Returns the exercise with this name that this member controls, preferring a running one.
-async fn controlled_exercise(service: &impl Service, name: &str) -> Result<ExerciseStatus, Problem> {
-    let all = service.exercises(Tlp::Red).await?;
+///
+/// An exercise above `clearance` is treated as nonexistent.
+async fn controlled_exercise(service: &impl Service, clearance: Tlp, name: &str) -> Result<ExerciseStatus, Problem> {
+    let all = service.exercises(clearance).await?;
     let own = all.iter().filter(|exercise| {
         exercise.controller == service.identity().member && exercise.name.eq_ignore_ascii_case(name)
     });

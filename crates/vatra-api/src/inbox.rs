@@ -1,9 +1,10 @@
 //! The TAXII inbox: submitted STIX envelopes stay on this node as drafts until a user releases or rejects them.
 
 mod storage;
+mod targets;
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::time::SystemTime;
 
 use axum::http::StatusCode;
@@ -14,22 +15,21 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use vatra_formats::export::named_uuid;
 use vatra_formats::{Format, ImportDefaults, Imported, ImportedItem, import};
+use vatra_model::audience::check_addressable;
 use vatra_model::draft::json;
 use vatra_model::schema::enums::Tlp;
 use vatra_model::schema::string_schemas::Line;
-use vatra_model::view::{AlertView, WallUs};
-use vatra_model::{RecordId, WallMs};
-use vatra_stream::Filter;
+use vatra_model::view::WallUs;
+use vatra_model::{MemberCode, RecordId, WallMs};
 
 pub(crate) use self::storage::InboxStorage;
+use self::targets::{Target, Targets};
 use crate::api::{Call, to_json_response};
 use crate::archive::blocking;
 use crate::audit::{audit_action, is_restricted};
-use crate::limits::PAGE_ITEMS_MAX;
 use crate::routes::Operation;
 use crate::{
-    Api, Caller, CloseAction, IfMatch, ListQuery, NewAlert, OnExisting, Problem, Service, ServiceError,
-    ServiceErrorKind,
+    Api, Caller, CloseAction, IfMatch, NewAlert, OnExisting, Problem, Service, ServiceError, ServiceErrorKind,
 };
 
 /// Maximum number of alerts in one submission.
@@ -51,11 +51,17 @@ pub(crate) struct Submission {
     id: String,
     /// Name of the token that submitted the envelope.
     by: String,
+    /// Clearance of that token. The submission cannot change other tools' alerts above it.
+    clearance: Tlp,
+    /// The other members that the token may address. Absent if it is unrestricted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    may_address: Option<Vec<MemberCode>>,
     /// Time of submission.
     at: WallMs,
     /// Size of the envelope, in bytes.
     bytes: usize,
-    /// Most restrictive TLP label in the envelope. Unlabelled objects count as green.
+    /// Most restrictive TLP label in the envelope. Unlabelled objects count as green. After a release, it also
+    /// covers the alerts that were changed.
     tlp: Tlp,
     /// Title of the first draft.
     title: String,
@@ -68,6 +74,10 @@ pub(crate) struct Submission {
     decision: Option<String>,
     /// Alerts that the release created, updated or cancelled.
     alerts: Vec<RecordId>,
+    /// Fields that kept their value although the release would have changed them, by alert id: local edits, and a
+    /// stricter `tlp`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    kept: BTreeMap<String, Vec<String>>,
 }
 
 /// The submissions in the inbox.
@@ -85,6 +95,8 @@ pub(crate) struct Drafts {
     drafts: Vec<Value>,
     /// External ids of the alerts that would be cancelled.
     withdrawn: Vec<String>,
+    /// Existing alerts that the release would update or cancel. Alerts above the client's clearance are omitted.
+    changes: Vec<Target>,
     /// Number of STIX objects that are not part of any alert, by type.
     left_out: BTreeMap<String, usize>,
 }
@@ -175,11 +187,14 @@ fn object_versions(envelope: &[u8], at: WallMs) -> Result<Value, Problem> {
 /// idempotent.
 pub(crate) async fn submit<S>(api: &Api<S>, caller: &Caller, envelope: Bytes) -> Result<Value, Problem> {
     let (by, at) = (caller.name().to_owned(), now());
+    let (clearance, may_address) = (caller.clearance(), caller.may_address().map(<[MemberCode]>::to_vec));
     blocking(api.shared.inbox.clone(), move |storage| {
         let (versions, parsed) = (object_versions(&envelope, at)?, parse_drafts(&envelope)?);
         let new = Submission {
             id: named_uuid(&[by.as_bytes(), &envelope]).to_string(),
             by,
+            clearance,
+            may_address,
             at,
             bytes: envelope.len(),
             tlp: parsed.drafts.iter().filter_map(|draft| Tlp::find(draft["tlp"].as_str()?)).max().unwrap_or(Tlp::Green),
@@ -189,6 +204,7 @@ pub(crate) async fn submit<S>(api: &Api<S>, caller: &Caller, envelope: Bytes) ->
             decided_at: None,
             decision: None,
             alerts: Vec::new(),
+            kept: BTreeMap::new(),
         };
         status_of(storage, &storage.add(new, &envelope, versions.to_string().as_bytes())?)
     })
@@ -275,16 +291,25 @@ async fn pending_submission<S: Service>(call: &mut Call<S>) -> Result<Submission
 pub(crate) async fn read<S: Service>(mut call: Call<S>) -> Result<Response, Problem> {
     let submission = pending_submission(&mut call).await?;
     audit_submissions(&call, Operation::ReadSubmission, std::slice::from_ref(&submission));
-    let parsed =
-        blocking(call.api.shared.inbox.clone(), move |storage| parse_drafts(&storage.read(&submission, "envelope")?))
-            .await?;
+    let stored = submission.clone();
+    let read = move |storage: &InboxStorage| parse_drafts(&storage.read(&stored, "envelope")?);
+    let mut parsed = blocking(call.api.shared.inbox.clone(), read).await?;
+    let drafts = parsed
+        .drafts
+        .iter()
+        .filter_map(|draft| Some((draft["external_id"].as_str()?, Some(Tlp::find(draft["tlp"].as_str()?)?))));
+    let items = Vec::from_iter(drafts.chain(parsed.withdrawn.iter().map(|id| (id.as_str(), None))));
+    let targets =
+        Targets::find(&call.api, &call.caller, &submission, items.iter().map(|(id, _)| *id).collect()).await?;
+    parsed.changes = items.iter().flat_map(|(id, tlp)| targets.preview(id, *tlp)).collect();
     Ok(to_json_response(StatusCode::OK, &parsed))
 }
 
 /// Publishes the drafts of a submission.
 ///
-/// If this fails partway, the submission stays pending. A retry is safe, because it finds the alerts already created by
-/// their external ids.
+/// A release needs the permissions of both the reviewer and the token that submitted it. They are checked for every
+/// draft before anything is written. If the release fails partway for another reason, the submission stays pending.
+/// A retry is safe, because it finds the alerts already created by their external ids.
 pub(crate) async fn release<S: Service>(mut call: Call<S>) -> Result<Response, Problem> {
     let ReleaseBody { audience, unlabelled_tlp } = json::parse(&call.json_body().await?, &[])?;
     let _permit = call.api.shared.decisions.clone().acquire_owned().await;
@@ -295,75 +320,54 @@ pub(crate) async fn release<S: Service>(mut call: Call<S>) -> Result<Response, P
         collect_items(import(&storage.read(&stored, "envelope")?, Format::Stix, &defaults))
     };
     let items = blocking(call.api.shared.inbox.clone(), read).await?;
-    let (service, mut alerts, mut withdrawn) = (call.service(), Vec::new(), Vec::new());
-    let earlier = earlier_alerts(service, items.iter().map(|(id, _)| id.as_str()).collect()).await?;
-    let conflict =
-        |detail: &str, remedy| Err(ServiceError::new(ServiceErrorKind::Conflict, detail).with_remedy(remedy).into());
+    let (service, caller) = (call.service(), &call.caller);
+    let targets =
+        Targets::find(&call.api, caller, &submission, items.iter().map(|(id, _)| id.as_str()).collect()).await?;
+    let (mut alerts, mut withdrawn, mut label) = (Vec::new(), Vec::new(), submission.tlp);
+    // All drafts have the same audience, so one preview per label checks the reviewer's permissions.
+    let mut audiences = BTreeMap::new();
     for (external_id, item) in items {
-        let previous = Vec::from_iter(earlier.iter().filter(|alert| alert.external_id.as_ref() == Some(&external_id)));
         let ImportedItem::Alert(mut draft) = item else {
-            withdrawn.extend(previous);
+            withdrawn.extend(targets.to_cancel(&external_id)?);
             continue;
         };
-        // With a different audience, the draft would become a separate alert instead of a new version.
-        if !previous.is_empty() {
-            let audience = service.preview_alert(&call.caller, (*draft).clone()).await?.audience;
-            if previous.iter().all(|alert| alert.audience != audience) {
-                return conflict(
-                    "an earlier version was released to a different audience",
-                    "specify the same audience with --to",
-                );
+        let checked = async {
+            if let Entry::Vacant(entry) = audiences.entry(draft.tlp) {
+                entry.insert(service.preview_alert(caller, (*draft).clone()).await?.audience);
             }
-        }
+            let audience = audiences[&draft.tlp].as_ref();
+            check_addressable(audience, service.identity().member, submission.may_address.as_deref())
+                .map_err(|error| targets.submitter_error(error))?;
+            targets.to_update(&external_id, audience)
+        };
+        let target = checked.await.inspect_err(|_| targets.audit_refusal(service, &external_id, draft.tlp))?;
+        label = label.max(target.map_or(draft.tlp, |alert| alert.tlp.max(draft.tlp)));
         // The draft has been reviewed, so derive its class from its severity instead of treating it as a bulk import.
         draft.class = None;
         alerts.push(NewAlert { draft: *draft, nonce: None, on_existing: OnExisting::Update });
     }
     if alerts.is_empty() && withdrawn.is_empty() {
-        return conflict(
+        return Err(ServiceError::new(
+            ServiceErrorKind::Conflict,
             "submission only withdraws alerts that were never released",
-            "reject it, and also the earlier version if that is still pending",
-        );
+        )
+        .with_remedy("reject it, and also the earlier version if that is still pending")
+        .into());
     }
+    let mut receipts = Vec::new();
     for alert in withdrawn.into_iter().filter(|alert| !alert.status.is_terminal()) {
         let reason = Some("Withdrawn by its source".to_owned());
-        submission.alerts.push(
-            service.close_alert(&call.caller, alert.id, CloseAction::Cancel, reason, IfMatch::default()).await?.id,
-        );
+        receipts.push(service.close_alert(caller, alert.id, CloseAction::Cancel, reason, IfMatch::default()).await?);
+        label = label.max(alert.tlp);
     }
-    for receipt in call.service().create_alerts(&call.caller, alerts).await {
-        submission.alerts.push(receipt?.id);
+    for receipt in service.create_alerts(caller, alerts).await {
+        receipts.push(receipt?);
     }
-    decide(&call.api, submission, SubmissionState::Released, format!("released by {}", call.caller.name())).await
-}
-
-/// Returns this member's alerts that have one of the given external ids, regardless of TLP label.
-async fn earlier_alerts(service: &impl Service, ids: BTreeSet<&str>) -> Result<Vec<AlertView>, Problem> {
-    // Query by the longest common prefix of the sorted ids, then keep only exact matches.
-    let [first, last] = [ids.first(), ids.last()].map(|id| id.copied().unwrap_or_default().chars());
-    let common: String = first.zip(last).map_while(|(one, other)| (one == other).then_some(one)).chain(['*']).collect();
-    let filter = Filter::parse([("external_id", &*common), ("owner", service.identity().member.as_str())])?;
-    let mut query = ListQuery {
-        filter,
-        id: None,
-        clearance: Tlp::Red,
-        since: None,
-        before: None,
-        limit: PAGE_ITEMS_MAX,
-        is_grouped: false,
-        bytes_max: usize::MAX,
-        wants_total: false,
-    };
-    let mut found = Vec::new();
-    loop {
-        let page = service.alerts(query.clone()).await?;
-        let alerts = page.items.iter().filter_map(|item| serde_json::from_slice::<AlertView>(&item.json).ok());
-        found.extend(alerts.filter(|alert| alert.external_id.as_deref().is_some_and(|id| ids.contains(id))));
-        query.before = page.next;
-        if page.next.is_none() {
-            return Ok(found);
-        }
-    }
+    submission.tlp = label;
+    submission.alerts = receipts.iter().map(|receipt| receipt.id).collect();
+    receipts.retain(|receipt| !receipt.kept.is_empty());
+    submission.kept = receipts.into_iter().map(|receipt| (receipt.id.to_string(), receipt.kept)).collect();
+    decide(&call.api, submission, SubmissionState::Released, format!("released by {}", caller.name())).await
 }
 
 pub(crate) async fn reject<S: Service>(mut call: Call<S>) -> Result<Response, Problem> {

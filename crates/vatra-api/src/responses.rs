@@ -49,7 +49,7 @@ pub(crate) struct Stored<T> {
 pub(crate) struct AlertListItem {
     #[schemars(flatten)]
     alert: Stored<AlertView>,
-    /// Alerts of other owners about the same item. Present only with `grouped`.
+    /// Other alerts of the same owner about the same item. Present only with `grouped`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     same_item: Vec<SameItem>,
 }

@@ -332,7 +332,7 @@ pub struct Receipt {
     pub created: bool,
     /// Whether anything was written. False if the record was already in the requested state.
     pub changed: bool,
-    /// Fields whose local edits were preserved although the alert's source changed them.
+    /// Fields that kept their value although the alert's source changed them: local edits, and a stricter `tlp`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub kept: Vec<String>,
     /// Audience members that cannot decrypt the record, because they are on hold in `[sealing]`, have left or have no
@@ -400,7 +400,7 @@ pub struct ListQuery {
     pub before: Option<Position>,
     /// Maximum number of items, from 1 to [`crate::limits::PAGE_ITEMS_MAX`].
     pub limit: usize,
-    /// Whether to group alerts of different owners about the same item, listing the others under `same_item`.
+    /// Whether to group one owner's alerts about the same item, listing the others under `same_item`.
     pub is_grouped: bool,
     /// Size limit in bytes. The item that reaches it is the last of the page.
     pub bytes_max: usize,
@@ -425,7 +425,7 @@ pub struct HistoryQuery {
     pub limit: usize,
     /// Size limit in bytes. The item that reaches it is the last of the page.
     pub bytes_max: usize,
-    /// TLP clearance of the client. Changes made while the record exceeded it are listed without content.
+    /// TLP clearance of the client. A record with a stricter label is treated as nonexistent.
     pub clearance: Tlp,
 }
 
@@ -464,6 +464,9 @@ pub struct HistoryItem {
     pub member: MemberCode,
     /// Key of the node that made the change.
     pub node: NodeKey,
+    /// Name of the API token that requested the change, as recorded by that node. Names in `ops` come from the request
+    /// and are not verified. Null if the node made the change itself.
+    pub token: Option<String>,
     /// Log that contains the entry.
     pub log: LogId,
     /// Sequence number of the entry.

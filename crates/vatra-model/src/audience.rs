@@ -139,6 +139,29 @@ impl Audience {
     }
 }
 
+/// Checks that a token of `own` that may address only `allowed` may write to `audience`.
+///
+/// An `audience` of `None` is the whole federation, and an `allowed` of `None` is an unrestricted token.
+///
+/// # Errors
+/// Returns an error that names the members whom the token may not address.
+pub fn check_addressable(audience: Option<&Audience>, own: MemberCode, allowed: Option<&[MemberCode]>) -> CheckResult {
+    let Some(allowed) = allowed else { return Ok(()) };
+    let join = |members: Vec<&MemberCode>| Vec::from_iter(members.into_iter().map(MemberCode::as_str)).join(", ");
+    let forbidden = audience.map_or("the whole federation".to_owned(), |audience| {
+        join(audience.members().iter().filter(|member| **member != own && !allowed.contains(member)).collect())
+    });
+    if forbidden.is_empty() {
+        return Ok(());
+    }
+    let allowed = join(allowed.iter().filter(|member| **member != own).chain([&own]).collect());
+    Err(DraftError::new(
+        FIELD,
+        format!("includes {forbidden}, which the token is not allowed to address"),
+        format!("write only to records whose audience is limited to {allowed}, or use another token"),
+    ))
+}
+
 /// Validates a draft's audience as far as is possible without a charter.
 pub(crate) fn check_names(names: Option<&[String]>, tlp: Tlp) -> CheckResult {
     match names.filter(|names| *names != [FEDERATION]) {

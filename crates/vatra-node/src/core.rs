@@ -16,6 +16,7 @@ mod imports;
 mod indicators;
 pub mod local;
 mod pruning;
+mod readdress;
 mod reemit;
 mod sealing;
 mod upsert;
@@ -41,7 +42,8 @@ use self::calls::Calls;
 pub use self::disk::NodeDisk;
 pub use self::imports::{ImportResult, LogInventory};
 use self::local::{CallOptions, LocalOp, LocalResult};
-pub use self::sealing::{ReaddressParams, SealingConfig};
+pub use self::readdress::ReaddressParams;
+pub use self::sealing::SealingConfig;
 use crate::health::disk_wait::DiskWait;
 use crate::health::metrics::Metrics;
 

@@ -10,6 +10,7 @@ mod bundles;
 mod doctor;
 mod duty_desk;
 mod indicators;
+mod labels;
 pub(crate) mod lists;
 mod logs;
 mod members;
@@ -47,7 +48,7 @@ use vatra_store::engine::EngineError;
 use vatra_stream::StoreId;
 use vatra_transport::Mesh;
 
-use self::audiences::check_clearance;
+use self::audiences::{call_options, check_clearance};
 use crate::bundles::Bundles;
 use crate::config::NodeConfig;
 use crate::core::boot::random;
@@ -245,13 +246,13 @@ impl Service for NodeService {
         patch: AlertPatch,
         if_match: IfMatch,
     ) -> Result<Receipt, ServiceError> {
-        check_clearance(caller, patch.tlp.as_new())?;
         self.check_exercise_control(caller, id).await?;
-        self.call_one(LocalOp::PatchAlert { record: id, patch: Box::new(patch) }, call_options(caller, if_match)).await
+        let tlp = patch.tlp.as_new().copied();
+        self.patch(caller, LocalOp::PatchAlert { record: id, patch: Box::new(patch) }, tlp, if_match).await
     }
 
     async fn respond(&self, caller: &Caller, id: RecordId, response: ResponseDraft) -> Result<Receipt, ServiceError> {
-        let options = CallOptions::with_clearance(caller.clearance());
+        let options = call_options(caller, IfMatch::default());
         self.call_one(LocalOp::Respond { record: id, draft: Box::new(response) }, options).await
     }
 
@@ -283,7 +284,7 @@ impl Service for NodeService {
         let class = contact.draft.class();
         let nonce = nonce(contact.nonce)?;
         let create = contact.draft.into_create(self.inner.member, nonce)?;
-        let options = CallOptions::with_clearance(caller.clearance());
+        let options = call_options(caller, IfMatch::default());
         self.call_one(LocalOp::Create { create: Box::new(create), parts: Vec::new(), class }, options).await
     }
 
@@ -294,9 +295,8 @@ impl Service for NodeService {
         patch: ContactPatch,
         if_match: IfMatch,
     ) -> Result<Receipt, ServiceError> {
-        check_clearance(caller, patch.tlp.as_new())?;
-        self.call_one(LocalOp::PatchContact { record: id, patch: Box::new(patch) }, call_options(caller, if_match))
-            .await
+        let tlp = patch.tlp.as_new().copied();
+        self.patch(caller, LocalOp::PatchContact { record: id, patch: Box::new(patch) }, tlp, if_match).await
     }
 
     async fn remove_contact(&self, caller: &Caller, id: RecordId, if_match: IfMatch) -> Result<Receipt, ServiceError> {
@@ -507,10 +507,6 @@ impl Service for NodeService {
     }
 }
 
-fn call_options(caller: &Caller, IfMatch(versions): IfMatch) -> CallOptions {
-    CallOptions { clearance: caller.clearance(), versions }
-}
-
 /// Returns the engine error behind `error`, unless it reports corrupt data rather than a disk failure.
 fn disk_error(error: &anyhow::Error) -> Option<&EngineError> {
     let mut causes = error.chain().filter_map(|cause| cause.downcast_ref::<EngineError>());
@@ -549,6 +545,7 @@ fn api_receipt(receipt: local::Receipt) -> Receipt {
 fn api_error(error: LocalError) -> ServiceError {
     let kind = match &error {
         LocalError::Invalid(draft) => return ServiceError::from(draft.clone()),
+        LocalError::Forbidden(draft) => return audiences::forbidden(draft.clone()),
         LocalError::NotFound(_) => ServiceErrorKind::NotFound,
         LocalError::NotWriter { .. } | LocalError::Observer(_) | LocalError::NotAdmitted(_) => {
             ServiceErrorKind::NotOwner

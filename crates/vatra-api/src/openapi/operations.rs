@@ -322,7 +322,7 @@ impl OperationSpec {
         let since =
             "Return only records that changed on this node after this position, or since this time by the node's clock";
         self.parameter("query", "since", since, json!({"anyOf": [whole_number(), schemas.request::<WallMs>()]}));
-        let grouped = "Group alerts of different owners about the same item into one result, listing the others under \
+        let grouped = "Group the alerts of one owner about the same item into one result, listing the others under \
              `same_item`";
         self.parameter("query", "grouped", grouped, json!({"type": "boolean", "default": false}));
         let id = "Return only the record with this id. The first 8 digits or the reference code are sufficient";
@@ -339,7 +339,7 @@ impl OperationSpec {
         self.parameter("query", "name", name, subscription_name());
         let last = "Cursor of the last event received. Overrides `cursor` and `from`.";
         self.parameter("header", "Last-Event-ID", last, schemas.request::<CursorText>());
-        let grouped = "Deliver alerts of different owners about the same item only once";
+        let grouped = "Deliver the alerts of one owner about the same item only once";
         self.parameter("query", "grouped", grouped, json!({"type": "boolean", "default": false}));
         let changes = "Also emit events when the node status or the delivery state of records changes";
         self.parameter("query", "status_changes", changes, json!({"type": "boolean", "default": false}));

@@ -379,10 +379,8 @@ impl Service for Node {
 
     async fn history(&self, id: RecordId, query: HistoryQuery) -> Result<Page<HistoryItem>, ServiceError> {
         let state = self.0.state();
-        let all: Vec<HistoryItem> = state
-            .events
-            .iter()
-            .filter(|event| event.record == id)
+        let events = state.events.iter().filter(|event| event.record == id);
+        let all: Vec<HistoryItem> = events
             .map(|event| HistoryItem {
                 change: event.change,
                 position: event.position,
@@ -390,6 +388,7 @@ impl Service for Node {
                 received_at: event.received_at,
                 member: member("UA"),
                 node: origin().node,
+                token: None,
                 log: LogId([9; 16]),
                 seq: Seq(event.position.0),
                 section: "core".to_owned(),
@@ -436,7 +435,7 @@ impl Service for Node {
         if_match: IfMatch,
     ) -> Result<ReaddressResult, ServiceError> {
         let receipt = self.close_alert(caller, id, CloseAction::Cancel, None, if_match).await?;
-        Ok(ReaddressResult { receipt, already_delivered_to: vec![member("PL")] })
+        Ok(ReaddressResult { receipt, already_delivered_to: vec![member("PL")], left_out: Vec::new() })
     }
 
     async fn audiences(&self, _: Tlp) -> Result<Vec<AudienceStatus>, ServiceError> {

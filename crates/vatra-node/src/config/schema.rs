@@ -143,7 +143,7 @@ pub(super) struct RawToken {
     /// Most restrictive TLP label that the client may read.
     #[cfg_attr(test, schemars(with = "Option<String>", extend("enum" = Tlp::ALL, "default" = Tlp::Green)))]
     pub tlp: Option<Spanned<String>>,
-    /// If it is set, the client may create only records that are sealed for a subset of these members.
+    /// If it is set, the client may write only to records that are sealed for a subset of these members.
     #[cfg_attr(test, schemars(with = "Option<Vec<String>>"))]
     pub may_address: Option<Vec<MemberCode>>,
     /// If it is `true`, TAXII and the feeds serve exercises to the client, and no real data. Other clients cannot read

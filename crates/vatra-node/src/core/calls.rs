@@ -267,6 +267,7 @@ impl NodeCore {
         ];
         // Validate and encode every group before signing any, so that a rejected operation writes nothing.
         let mut checked = Vec::new();
+        let token_name = self.calls.pending.get(&call).and_then(|pending| pending.options.token_name.clone());
         for (is_secondary, class, changes, kept) in groups {
             let Some(first) = changes.first() else { continue };
             assert!(
@@ -274,8 +275,10 @@ impl NodeCore {
                 "all changes of a record have the same audience"
             );
             let readers = self.readers_of(first)?;
-            let changes =
-                changes.into_iter().map(|change| self.encode_with_time(now, change)).collect::<Result<_, _>>()?;
+            let changes = changes
+                .into_iter()
+                .map(|change| self.encode_with_time(now, change, token_name.as_deref()))
+                .collect::<Result<_, _>>()?;
             checked.push((is_secondary, class, readers, changes, kept));
         }
         self.calls.touched.insert(record);
@@ -309,11 +312,11 @@ impl NodeCore {
     /// Encodes a change, adding an explicit creation time if the HLC is ahead of the wall clock.
     ///
     /// The HLC never moves backwards, so it stays ahead after a fast clock has been corrected.
-    fn encode_with_time(&self, now: Now, mut change: Change) -> Result<Vec<u8>, LocalError> {
+    fn encode_with_time(&self, now: Now, mut change: Change, token_name: Option<&str>) -> Result<Vec<u8>, LocalError> {
         if self.replica.latest_hlc().wall().0 > now.wall.0.saturating_add(STAMP_AHEAD_MS_MAX) {
             change.set_authored_at(now.wall);
         }
-        encode_change(&change)
+        encode_change(&change, token_name)
     }
 
     fn evaluate_op(
@@ -359,7 +362,7 @@ impl NodeCore {
         let loaded = self.projector.views.record(snapshot, record).map_err(unreadable)?;
         let visible = loaded.and_then(|loaded| loaded.view().map(|view| (loaded, view)));
         let Some((loaded, view)) = visible else { return Err(LocalError::NotFound(record)) };
-        options.check(&view)?;
+        options.check(self.me.member, &view)?;
         let is_receipt = matches!(&op, LocalOp::Respond { draft, .. } if draft.received_at.is_some());
         if is_receipt && view.audience().is_some_and(|audience| !self.replica.has_spare_exercise_quota(audience)) {
             return Err(LocalError::TooManyAudiences);
@@ -368,7 +371,7 @@ impl NodeCore {
             return self.erase(snapshot, &view, reason);
         }
         if let (LocalOp::Readdress { request, .. }, Some(alert)) = (&op, view.as_alert()) {
-            return self.readdress(now, snapshot, (&loaded, alert), request.clone());
+            return self.readdress(now, snapshot, (&loaded, alert), request.clone(), options);
         }
         let parts = |alert: &AlertView| self.projector.views.stored_parts(snapshot, alert).map_err(unreadable);
         match op.into_writes(self.me.member, &loaded, &view, parts, now.wall)? {

@@ -3,7 +3,8 @@
 //! Operations are evaluated inside the core, one at a time, so concurrent calls cannot race.
 
 use thiserror::Error;
-use vatra_model::change::{Create, Edit, SERIAL, Value, record_id};
+use vatra_model::audience::check_addressable;
+use vatra_model::change::{Create, Edit, SERIAL, TLP, Value, record_id};
 use vatra_model::draft::{AlertPatch, ContactPatch, DraftError, ResponseDraft, StoredPart};
 use vatra_model::limits::{AUDIENCES_MAX, CHANGE_BYTES_MAX};
 use vatra_model::schema::enums::{AlertStatus, Tlp};
@@ -16,26 +17,33 @@ use vatra_store::{ReadError, ReadOnlyReason};
 use super::ReaddressParams;
 use crate::config::NotAdmitted;
 
-/// The client's clearance and the precondition of a call.
+/// The client's identity and permissions, and the precondition of a call.
 #[derive(Clone, Debug)]
 pub struct CallOptions {
     /// The client's TLP clearance. Records with a stricter label are treated as nonexistent.
     pub clearance: Tlp,
+    /// The other members whose audiences the client may write to. `None` means unrestricted.
+    pub may_address: Option<Vec<MemberCode>>,
+    /// Whether the client may lower a label or widen an audience by readdressing.
+    pub may_widen: bool,
+    /// Name of the client's API token, which each change records. `None` for the node's own changes.
+    pub token_name: Option<String>,
     /// Version tags, one of which must match the record. `None` accepts any version.
     pub versions: Option<Vec<String>>,
 }
 
 impl CallOptions {
-    /// Returns options for a client with the given clearance and no precondition.
+    /// Returns options for the node's own calls: no token, no precondition and no restriction other than `clearance`.
     pub fn with_clearance(clearance: Tlp) -> CallOptions {
-        CallOptions { clearance, versions: None }
+        CallOptions { clearance, may_address: None, may_widen: true, token_name: None, versions: None }
     }
 
-    /// Checks the clearance and the precondition against the record's current view.
-    pub(crate) fn check(&self, view: &View) -> Result<(), LocalError> {
+    /// Checks the permissions of a client of `member`, and the precondition, against the record's current view.
+    pub(crate) fn check(&self, member: MemberCode, view: &View) -> Result<(), LocalError> {
         if view.summary().tlp > self.clearance {
             return Err(LocalError::NotFound(view.id()));
         }
+        check_addressable(view.audience(), member, self.may_address.as_deref()).map_err(LocalError::Forbidden)?;
         let tag = view.version_tag();
         match &self.versions {
             Some(wanted) if !wanted.contains(&tag) => Err(LocalError::Stale(tag)),
@@ -86,7 +94,7 @@ pub(crate) struct Writes {
     pub(crate) own: Vec<Change>,
     /// Changes to the record's parts.
     pub(crate) parts: Vec<Change>,
-    /// Fields whose local value was kept although the source changed them.
+    /// See [`Receipt::kept_fields`].
     pub(crate) kept_fields: Vec<String>,
     /// The edit that marks the replaced record as superseded.
     pub(crate) superseded: Option<Box<Change>>,
@@ -114,7 +122,8 @@ pub struct Receipt {
     pub changed: bool,
     /// Whether the operation created the record.
     pub created: bool,
-    /// Fields that kept a user's value although the record's source changed them.
+    /// Fields in which not all content was taken over. For an upsert, they kept their value although the source changed
+    /// them. For a readdress, other members' text in them stays with the original.
     pub kept_fields: Vec<String>,
     /// Audience members that cannot decrypt the change.
     pub without_key: Vec<MemberCode>,
@@ -161,6 +170,9 @@ pub enum LocalError {
     /// A field is invalid.
     #[error("{}: {}", .0.field, .0.problem)]
     Invalid(DraftError),
+    /// The operation would disclose content to readers whom the client may not choose.
+    #[error("{}: {}", .0.field, .0.problem)]
+    Forbidden(DraftError),
     /// This node's member is an observer and may not publish.
     #[error("{0} is an observer in this federation and cannot publish")]
     Observer(MemberCode),
@@ -340,8 +352,8 @@ pub(crate) fn check_open(alert: &AlertView) -> Result<(), LocalError> {
 }
 
 /// Encodes a change, failing if it exceeds the size limit.
-pub(crate) fn encode_change(change: &Change) -> Result<Vec<u8>, LocalError> {
-    let bytes = change.encode();
+pub(crate) fn encode_change(change: &Change, token_name: Option<&str>) -> Result<Vec<u8>, LocalError> {
+    let bytes = change.encode_attributed(token_name);
     let limit = if change.audience().is_some() { PLAIN_BYTES_MAX } else { CHANGE_BYTES_MAX };
     if bytes.len() > limit {
         return Err(LocalError::Invalid(DraftError::new(
@@ -353,8 +365,25 @@ pub(crate) fn encode_change(change: &Change) -> Result<Vec<u8>, LocalError> {
     Ok(bytes)
 }
 
+/// Checks the label that an edit assigns. It may only rise, and only a sealed record may exceed TLP:GREEN.
 fn check_label(view: &View, tlp: Option<&Tlp>) -> Result<(), LocalError> {
-    if view.audience().is_none() && tlp > Some(&Tlp::Green) { Err(LocalError::NotSealed) } else { Ok(()) }
+    let current = view.summary().tlp;
+    match tlp {
+        Some(tlp) if *tlp < current => {
+            let remedy = match view {
+                View::Alert(alert) => {
+                    format!("an operator of {} can readdress the alert with the lower label", alert.owner)
+                }
+                View::Contact(_) | View::Part(_) => {
+                    "add a new contact with the lower label, then remove this one".to_owned()
+                }
+            };
+            let problem = format!("cannot be lowered from {current} to {tlp} by an edit");
+            Err(LocalError::Forbidden(DraftError::new(TLP, problem, remedy)))
+        }
+        Some(tlp) if *tlp > Tlp::Green && view.audience().is_none() => Err(LocalError::NotSealed),
+        _ => Ok(()),
+    }
 }
 
 pub(crate) fn check_writer(member: MemberCode, writers: &[MemberCode]) -> Result<(), LocalError> {

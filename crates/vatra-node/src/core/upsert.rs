@@ -24,7 +24,7 @@ impl NodeCore {
         view: &View,
         options: &CallOptions,
     ) -> Result<Outcome, LocalError> {
-        options.check(view).map_err(|error| match error {
+        options.check(self.me.member, view).map_err(|error| match error {
             LocalError::NotFound(_) => LocalError::ExternalIdTaken,
             other => other,
         })?;

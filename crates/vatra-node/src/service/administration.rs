@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::PoisonError;
 
 use vatra_api::{
-    Administration, AuditEvent, Caller, Delivery, Erasure, ErasureReceipt, ExerciseStatus, NodeReach, Reachability,
-    Role, ServiceError, ServiceErrorKind,
+    Administration, AuditEvent, Caller, Delivery, Erasure, ErasureReceipt, ExerciseStatus, IfMatch, NodeReach,
+    Reachability, Role, ServiceError, ServiceErrorKind,
 };
 use vatra_model::draft::AlertDraft;
 use vatra_model::erasure::Statement;
@@ -14,8 +14,8 @@ use vatra_model::schema::enums::{AlertKind, Tlp};
 use vatra_model::{LogId, MemberCode, RecordId, Seq, WallMs};
 use vatra_projection::views::Views;
 
-use super::{NodeService, wall};
-use crate::core::local::{CallOptions, LocalOp};
+use super::{NodeService, call_options, wall};
+use crate::core::local::LocalOp;
 
 /// Maximum number of recent exercise advisories that are searched for announcements.
 const ANNOUNCEMENT_SCAN_MAX: usize = 10_000;
@@ -89,9 +89,7 @@ fn erasure_receipt(member: MemberCode, nodes: Vec<NodeReach>, has_unerased_chang
 
 impl Administration for NodeService {
     async fn erase(&self, caller: &Caller, record: RecordId, reason: String) -> Result<(), ServiceError> {
-        self.call_one(LocalOp::Erase { record, reason }, CallOptions::with_clearance(caller.clearance()))
-            .await
-            .map(drop)
+        self.call_one(LocalOp::Erase { record, reason }, call_options(caller, IfMatch::default())).await.map(drop)
     }
 
     async fn erasure(&self, id: RecordId) -> Result<Erasure, ServiceError> {
@@ -204,6 +202,9 @@ impl NodeService {
             };
         }
         let status = ExerciseStatus::find(cache, name)?;
+        if self.label_of(status.announcement) > Some(caller.clearance()) {
+            return Err(ExerciseStatus::not_found(name));
+        }
         if !status.running {
             return conflict("exercise", format!("exercise {name} has ended"), "start a new exercise");
         }

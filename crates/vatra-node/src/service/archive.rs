@@ -180,7 +180,7 @@ fn elements_ever_visible(
     rows: &[StreamRow],
     clearance: Tlp,
 ) -> anyhow::Result<BTreeSet<(String, String)>> {
-    let (mut visible, mut hidden, mut label) = (BTreeSet::new(), BTreeSet::new(), Tlp::Red);
+    let (mut visible, mut hidden, mut label) = (BTreeSet::new(), BTreeSet::new(), None);
     for row in rows.iter().filter(|row| !row.is_notice()) {
         let ops = match views.entry(snapshot, row.log, row.seq)?.change(row.change_index)? {
             Change::Create(create) => create.ops,
@@ -190,7 +190,7 @@ fn elements_ever_visible(
         for op in ops {
             match op {
                 Op::Set { field, value: Value::Text(word) } if field == "tlp" => {
-                    label = Tlp::find(&word).unwrap_or(Tlp::Red)
+                    label = label.max(Tlp::find(&word).or(Some(Tlp::Red)))
                 }
                 Op::Set { field, value: Value::Text(_) } if SETS.contains(&&*field) => {
                     hidden.insert((field, String::new()));
@@ -200,7 +200,7 @@ fn elements_ever_visible(
                 _ => {}
             }
         }
-        if label <= clearance {
+        if label.is_some_and(|label| label <= clearance) {
             visible.extend(std::mem::take(&mut hidden));
         }
     }

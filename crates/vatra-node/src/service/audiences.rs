@@ -4,19 +4,21 @@ use std::collections::BTreeMap;
 use std::sync::PoisonError;
 
 use vatra_api::{
-    AudienceStatus, Caller, IfMatch, Preview, PreviewReader, Reachability, ReaddressRequest, ReaddressResult,
+    AudienceStatus, Caller, IfMatch, Preview, PreviewReader, Reachability, ReaddressRequest, ReaddressResult, Role,
     ServiceError, ServiceErrorKind,
 };
-use vatra_model::draft::AlertDraft;
+use vatra_model::audience::check_addressable;
+use vatra_model::draft::{AlertDraft, DraftError};
 use vatra_model::schema::alert_elements::TimelineEntry;
 use vatra_model::schema::enums::Tlp;
 use vatra_model::view::Digest;
 use vatra_model::{Audience, MemberCode, RecordId, RecordKind};
 use vatra_seal::Readers;
 
-use super::{Inner, NodeService, api_error, call_options, shutdown_error};
+use super::labels::LabelAudit;
+use super::{Inner, NodeService, api_error, shutdown_error};
 use crate::core::ReaddressParams;
-use crate::core::local::LocalOp;
+use crate::core::local::{CallOptions, LocalError, LocalOp};
 use crate::runtime::clock::wall;
 
 impl NodeService {
@@ -26,25 +28,19 @@ impl NodeService {
         caller: &Caller,
         names: &mut Option<Vec<String>>,
     ) -> Result<Option<Audience>, ServiceError> {
-        let own = self.inner.member;
-        let resolved = names.as_ref().map(|names| Audience::resolve(names, own, self.trust().charter().current()));
-        let audience = resolved.transpose()?.flatten();
-        if let Some(allowed) = caller.may_address() {
-            let is_forbidden = |member: &&MemberCode| **member != own && !allowed.contains(member);
-            let forbidden = audience.as_ref().map_or("the whole federation".to_owned(), |audience| {
-                join_codes(audience.members().iter().filter(is_forbidden))
-            });
-            if !forbidden.is_empty() {
-                return Err(ServiceError::new(
-                    ServiceErrorKind::NotCleared,
-                    format!("token {:?} is not allowed to address {forbidden}", caller.name()),
-                )
-                .with_field("audience")
-                .with_remedy(format!("restrict the audience to {}", join_codes(allowed.iter().chain([&own])))));
-            }
-        }
+        let audience = self.expand_audience(names.as_deref())?;
+        self.check_addressable(caller, audience.as_ref())?;
         *names = audience.as_ref().map(Audience::codes);
         Ok(audience)
+    }
+
+    fn expand_audience(&self, names: Option<&[String]>) -> Result<Option<Audience>, ServiceError> {
+        let Some(names) = names else { return Ok(None) };
+        Ok(Audience::resolve(names, self.inner.member, self.trust().charter().current())?)
+    }
+
+    fn check_addressable(&self, caller: &Caller, audience: Option<&Audience>) -> Result<(), ServiceError> {
+        check_addressable(audience, self.inner.member, caller.may_address()).map_err(forbidden)
     }
 
     /// Returns the members that could read a draft. An invalid draft is rejected as it would be on publication.
@@ -95,23 +91,50 @@ impl NodeService {
         request: ReaddressRequest,
         if_match: IfMatch,
     ) -> Result<ReaddressResult, ServiceError> {
-        check_clearance(caller, request.tlp.as_ref())?;
-        let audience = self.resolve_audience(caller, &mut Some(request.audience))?;
+        let audience = self.expand_audience(Some(&request.audience))?;
         let before = self.read(move |inner| {
             let view = inner.shared.views.view(&inner.shared.views.reader.snapshot()?, record)?;
-            Ok(view.and_then(|view| view.audience().cloned()))
+            Ok(view.map(|view| (view.summary().tlp, view.audience().cloned())))
         });
+        let (label, old_audience) = before.await?.ok_or_else(|| api_error(LocalError::NotFound(record)))?;
+        let audit = LabelAudit::readdress(self, caller, record, [label, request.tlp.unwrap_or(label)])
+            .with_audiences(old_audience.as_ref(), audience.as_ref());
         let all_members = || self.trust().charter().current().members.iter().map(|member| member.code).collect();
-        let mut dropped: Vec<MemberCode> = before.await?.map_or_else(all_members, Vec::from);
+        let mut dropped: Vec<MemberCode> = old_audience.map_or_else(all_members, Vec::from);
         dropped.retain(|member| audience.as_ref().is_some_and(|audience| !audience.contains(*member)));
-        let reason =
-            request.reason.map(|text| TimelineEntry { at: wall(), author: Some(caller.name().to_owned()), text });
-        let op = LocalOp::Readdress { record, request: ReaddressParams { audience, tlp: request.tlp, reason } };
-        Ok(ReaddressResult {
-            receipt: self.call_one(op, call_options(caller, if_match)).await?,
-            already_delivered_to: dropped,
-        })
+        let result = async {
+            // Answer as for an unknown record before any other check can tell the two apart.
+            if label > caller.clearance() {
+                return Err(api_error(LocalError::NotFound(record)));
+            }
+            check_clearance(caller, request.tlp.as_ref())?;
+            self.check_addressable(caller, audience.as_ref())?;
+            let reason =
+                request.reason.map(|text| TimelineEntry { at: wall(), author: Some(caller.name().to_owned()), text });
+            let op = LocalOp::Readdress { record, request: ReaddressParams { audience, tlp: request.tlp, reason } };
+            self.call_one(op, call_options(caller, if_match)).await
+        };
+        let result = result.await;
+        audit.end(result.as_ref());
+        let mut receipt = result?;
+        Ok(ReaddressResult { left_out: std::mem::take(&mut receipt.kept), receipt, already_delivered_to: dropped })
     }
+}
+
+/// Returns the options with which the core enforces the permissions of `caller` and attributes its changes.
+pub(super) fn call_options(caller: &Caller, IfMatch(versions): IfMatch) -> CallOptions {
+    CallOptions {
+        clearance: caller.clearance(),
+        may_address: caller.may_address().map(<[MemberCode]>::to_vec),
+        may_widen: caller.role() >= Role::Operator,
+        token_name: Some(caller.name().to_owned()),
+        versions,
+    }
+}
+
+/// Converts the refusal of a field's value into a 403 error.
+pub(super) fn forbidden(error: DraftError) -> ServiceError {
+    ServiceError { kind: ServiceErrorKind::NotCleared, ..error.into() }
 }
 
 /// Rejects a TLP label above the client's clearance, so that a client cannot write a record that it could not read.
@@ -147,8 +170,4 @@ pub(super) fn totals(inner: &Inner, clearance: Tlp) -> anyhow::Result<Vec<Audien
         sum.contacts += u64::from(view.kind() == RecordKind::Contact);
     }
     Ok(sums.into_values().collect())
-}
-
-fn join_codes<'m>(members: impl Iterator<Item = &'m MemberCode>) -> String {
-    members.map(MemberCode::as_str).collect::<Vec<_>>().join(", ")
 }

@@ -10,10 +10,10 @@ use vatra_api::limits::PAGE_ITEMS_MAX;
 use vatra_api::{ConflictWriters, ConflictingValue, HistoryItem, HistoryOp, HistoryQuery, ListQuery, Page, ViewJson};
 use vatra_model::schema::enums::Tlp;
 use vatra_model::view::{Scalar, View};
-use vatra_model::{Change, ChangeId, Op, Position, RecordId, RecordKind, SectionId, Value};
+use vatra_model::{Change, Position, RecordId, RecordKind, SectionId};
 use vatra_projection::listing::{ListRow, Listing};
 use vatra_projection::pending::ChangeLocation;
-use vatra_projection::views::{ListItem, RecordWithParts, Views, all_positions, event_type};
+use vatra_projection::views::{ListItem, RecordWithParts, Views, event_type};
 use vatra_store::Snapshot;
 use vatra_stream::EventType;
 
@@ -233,7 +233,7 @@ pub(super) fn conflict_writers(inner: &Inner, record: RecordId, clearance: Tlp) 
 }
 
 /// Returns a page of a record's changes in the order in which this node received them, or `None` if the record is
-/// unknown.
+/// unknown or above the query's clearance.
 pub(super) fn history(
     inner: &Inner,
     record: RecordId,
@@ -250,7 +250,8 @@ pub(crate) fn history_page(
 ) -> anyhow::Result<Option<Page<HistoryItem>>> {
     let snapshot = views.reader.snapshot()?;
     let has_position = snapshot.id(record)?.is_some_and(|id| id.created > Position(0));
-    if !has_position || !views.is_visible(&snapshot, record)? {
+    // A label never falls, so a client that may read the record may read all its changes.
+    if !has_position || views.view(&snapshot, record)?.is_none_or(|view| view.summary().tlp > query.clearance) {
         return Ok(None);
     }
     let whole = views.with_parts(&snapshot, record)?;
@@ -262,7 +263,6 @@ pub(crate) fn history_page(
     }
     positions.sort_unstable();
     positions.truncate(query.limit + 1);
-    let visible = visible_changes(views, &snapshot, record, query.clearance)?;
     let mut items = Vec::with_capacity(positions.len());
     // A change that was re-emitted after a repair appears at two stream positions. List it only once.
     let mut seen = BTreeSet::new();
@@ -301,6 +301,7 @@ pub(crate) fn history_page(
             received_at: row.received,
             member: decoded.origin.member,
             node: decoded.origin.node,
+            token: decoded.token_name(row.change_index),
             log: row.log,
             seq: row.seq,
             section: match whole.part(row.record) {
@@ -308,58 +309,10 @@ pub(crate) fn history_page(
                 None => HistoryItem::section_name(section),
             },
             action,
-            ops: ops
-                .iter()
-                .filter(|_| visible.as_ref().is_none_or(|visible| visible.contains(&id)))
-                .map(HistoryOp::from)
-                .collect(),
+            ops: ops.iter().map(HistoryOp::from).collect(),
         });
     }
     Ok(Some(Page { items, next, total }))
-}
-
-/// Returns the changes whose ops a client may see, or `None` if there is no restriction.
-///
-/// If the record's label was ever above `clearance`, only the edit that lowered the label and the changes that depend
-/// on it are visible. A label is often lowered in the same edit that removes sensitive text, so earlier ops must stay
-/// hidden.
-fn visible_changes(
-    views: &Views,
-    snapshot: &Snapshot,
-    record: RecordId,
-    clearance: Tlp,
-) -> anyhow::Result<Option<BTreeSet<ChangeId>>> {
-    if clearance == Tlp::Red {
-        return Ok(None);
-    }
-    let mut visible: Option<BTreeSet<ChangeId>> = None;
-    for position in all_positions(snapshot, record)? {
-        let row = snapshot.stream_row(position)?.with_context(|| format!("stream position {position} is missing"))?;
-        if views.is_revoked(snapshot, &row)? {
-            continue;
-        }
-        let entry = views.entry(snapshot, row.log, row.seq)?;
-        let (ops, deps) = match entry.change(row.change_index)? {
-            Change::Create(create) => (create.ops, Vec::new()),
-            Change::Edit(edit) if edit.section == SectionId::Core => (edit.ops, edit.deps),
-            _ => continue,
-        };
-        let labels = ops.iter().filter_map(|op| match op {
-            Op::Set { field, value: Value::Text(label) } if field == "tlp" => {
-                Some(Tlp::find(label).unwrap_or(Tlp::Red))
-            }
-            _ => None,
-        });
-        let label = labels.max();
-        if label > Some(clearance) {
-            visible = Some(BTreeSet::new());
-        } else if let Some(visible) =
-            visible.as_mut().filter(|visible| label.is_some() || deps.iter().any(|dep| visible.contains(dep)))
-        {
-            visible.insert(entry.change_id(row.change_index));
-        }
-    }
-    Ok(visible)
 }
 
 /// Returns the emitted and unretracted changes of a record and its parts, and their number.

@@ -1,13 +1,27 @@
 //! Authorisation, submission and auditing of new alerts, either singly or as a group from an import.
 
-use vatra_api::{Administration, AuditEvent, Caller, ExerciseStatus, NewAlert, OnExisting, Receipt, ServiceError};
+use std::collections::BTreeMap;
+
+use vatra_api::{
+    Administration, AuditEvent, Caller, ExerciseStatus, IfMatch, NewAlert, OnExisting, Receipt, ServiceError,
+};
 use vatra_model::draft::AlertCreates;
+use vatra_model::schema::enums::Tlp;
 use vatra_model::{MemberCode, RecordId};
 
 use super::audiences::check_clearance;
-use super::{NodeService, nonce, shutdown_error};
+use super::labels::LabelAudit;
+use super::{NodeService, call_options, nonce, shutdown_error};
 use crate::core::local::{CallOptions, LocalOp};
 use crate::runtime::mailbox::{Source, Urgency};
+
+/// State that the alerts of one call share.
+#[derive(Default)]
+struct CallCache {
+    exercises: Option<Vec<ExerciseStatus>>,
+    /// The label that each record has after the earlier operations of the call.
+    labels: BTreeMap<RecordId, Tlp>,
+}
 
 impl NodeService {
     pub(super) async fn publish_one(
@@ -16,10 +30,13 @@ impl NodeService {
         alert: NewAlert,
         options: CallOptions,
     ) -> Result<Receipt, ServiceError> {
-        let op = self.checked_op(caller, alert, &mut None).await?;
+        let (op, label_audit) = self.checked_op(caller, alert, &mut CallCache::default()).await?;
         let audit = AuditGuard::begin(self, caller, std::slice::from_ref(&op));
         let result = self.call_one(op, options).await;
         audit.end(std::slice::from_ref(&result));
+        if let Some(label_audit) = label_audit {
+            label_audit.end(result.as_ref());
+        }
         result
     }
 
@@ -29,9 +46,13 @@ impl NodeService {
         alerts: Vec<NewAlert>,
     ) -> Vec<Result<Receipt, ServiceError>> {
         let (mut ops, mut rejections) = (Vec::with_capacity(alerts.len()), Vec::with_capacity(alerts.len()));
-        let mut exercises = None;
+        let (mut cache, mut label_audits) = (CallCache::default(), Vec::new());
         for alert in alerts {
-            rejections.push(self.checked_op(caller, alert, &mut exercises).await.map(|op| ops.push(op)).err());
+            let checked = self.checked_op(caller, alert, &mut cache).await.map(|(op, label_audit)| {
+                label_audits.extend(label_audit.map(|label_audit| (ops.len(), label_audit)));
+                ops.push(op);
+            });
+            rejections.push(checked.err());
         }
         let audit = AuditGuard::begin(self, caller, &ops);
         // Groups are scheduled fairly with entries from peers. If they had priority, an importing node would drop
@@ -41,8 +62,9 @@ impl NodeService {
             [only] if only.is_urgent() => (Urgency::Urgent, Source::LOCAL),
             _ => (Urgency::Bulk, Source::IMPORTS),
         };
-        let results = self.call(ops, CallOptions::with_clearance(caller.clearance()), queue).await;
+        let results = self.call(ops, call_options(caller, IfMatch::default()), queue).await;
         audit.end(&results);
+        label_audits.into_iter().for_each(|(index, label_audit)| label_audit.end(results[index].as_ref()));
         let mut results = results.into_iter();
         let next_result = |rejection: Option<ServiceError>| {
             rejection.map(Err).or_else(|| results.next()).unwrap_or_else(|| Err(shutdown_error()))
@@ -51,16 +73,33 @@ impl NodeService {
     }
 
     /// Checks the client's clearance and audience permissions, and builds the operation that creates the alert.
+    ///
+    /// Also begins to audit the operation if it gives an existing alert another label.
     async fn checked_op(
         &self,
         caller: &Caller,
         mut alert: NewAlert,
-        exercises: &mut Option<Vec<ExerciseStatus>>,
-    ) -> Result<LocalOp, ServiceError> {
-        self.join_exercise(caller, &mut alert.draft, exercises).await?;
-        check_clearance(caller, Some(&alert.draft.tlp))?;
+        cache: &mut CallCache,
+    ) -> Result<(LocalOp, Option<LabelAudit<'_>>), ServiceError> {
+        self.join_exercise(caller, &mut alert.draft, &mut cache.exercises).await?;
         self.resolve_audience(caller, &mut alert.draft.audience)?;
-        create_op(self.inner.member, alert)
+        let to = alert.draft.tlp;
+        let op = create_op(self.inner.member, alert)?;
+        let cleared = check_clearance(caller, Some(&to));
+        let mut label_audit = None;
+        if let LocalOp::Upsert { .. } = op {
+            let record = op.record(self.inner.member);
+            let from = cache.labels.get(&record).copied().or_else(|| self.label_of(record)).unwrap_or(to);
+            label_audit = LabelAudit::edit(self, caller, record, [from, to]);
+            cache.labels.extend(cleared.is_ok().then_some((record, from.max(to))));
+        }
+        if let Err(error) = cleared {
+            if let Some(label_audit) = label_audit {
+                label_audit.end(Err(&error));
+            }
+            return Err(error);
+        }
+        Ok((op, label_audit))
     }
 }
 

@@ -34,7 +34,7 @@ pub(crate) enum AlertCommand {
     Indicators(indicators::IndicatorsArgs),
     /// Update an alert for which this member is a writer.
     Update(publish::UpdateArgs),
-    /// Change the recipients of an alert by replacing it with a new alert.
+    /// Change the recipients or lower the label of this member's alert, by replacing it with a new alert.
     Readdress(publish::ReaddressArgs),
     /// Record this member's response to an alert.
     Respond(respond::RespondArgs),

@@ -16,7 +16,7 @@ use super::status::{flat, list, text};
 pub(crate) enum InboxCommand {
     /// List pending submissions and those of the last week.
     List,
-    /// Show the alerts that releasing a submission would publish.
+    /// Show the alerts that releasing a submission would publish, and the existing alerts that it would change.
     Show(SubmissionId),
     /// Publish a submission's drafts as this member's alerts.
     Release {
@@ -77,6 +77,9 @@ pub(crate) fn run(command: InboxCommand, api: &Api, out: &mut Printer) -> anyhow
         _ if response.get("decision").is_some() => {
             out.line(&print::sanitize(&text(&response, "decision")))?;
             list(&response, "alerts").iter().try_for_each(|alert| out.line(&flat(alert)))?;
+            for (alert, fields) in response.get("kept").and_then(Value::as_object).into_iter().flatten() {
+                print::warning(&format!("alert {alert} kept its current {}", flat(fields)));
+            }
         }
         _ => show(&response, out)?,
     }
@@ -84,6 +87,9 @@ pub(crate) fn run(command: InboxCommand, api: &Api, out: &mut Printer) -> anyhow
 }
 
 fn show(submission: &Value, out: &mut Printer) -> anyhow::Result<()> {
+    for target in list(submission, "changes") {
+        describe_target(target).iter().try_for_each(|line| out.line(&print::sanitize(line)))?;
+    }
     let rest = json!({"cancels": submission["withdrawn"], "not mapped": submission["left_out"]});
     for fields in list(submission, "drafts").iter().chain([&rest]).filter_map(Value::as_object) {
         let present =
@@ -94,4 +100,20 @@ fn show(submission: &Value, out: &mut Printer) -> anyhow::Result<()> {
         }
     }
     Ok(())
+}
+
+/// Describes how a release would affect an existing alert.
+fn describe_target(target: &Value) -> Vec<String> {
+    let [action, id, status, tlp, title] = ["action", "id", "status", "tlp", "title"].map(|field| text(target, field));
+    let audience = if target["audience"].is_null() { "all members".to_owned() } else { text(target, "audience") };
+    let mut lines = vec![format!("would {action} existing alert {id} ({status}, tlp {tlp}, for {audience}): {title}")];
+    match Tlp::find(&text(target, "draft_tlp")) {
+        Some(draft) if Some(draft) < Tlp::find(&tlp) => {
+            lines.push(format!("  the draft has tlp {draft}, but the alert would stay {tlp}"));
+        }
+        Some(draft) if Some(draft) > Tlp::find(&tlp) => lines.push(format!("  its label would be raised to {draft}")),
+        _ => {}
+    }
+    lines.extend(target["refusal"].as_str().map(|reason| format!("  cannot be released: {reason}")));
+    lines
 }

@@ -37,7 +37,7 @@ pub(crate) struct AddArgs {
     /// Most restrictive TLP label that the client may read.
     #[arg(long, value_name = "TLP", default_value = "green", value_parser = labels())]
     tlp: Tlp,
-    /// Allow the client to create only records sealed to a subset of these members (comma-separated).
+    /// Allow the client to write only to records sealed to a subset of these members (comma-separated).
     #[arg(long, value_name = "MEMBER", value_delimiter = ',')]
     may_address: Option<Vec<MemberCode>>,
     /// Serve exercises instead of real data to the client over TAXII and feeds. Other tokens cannot read exercises

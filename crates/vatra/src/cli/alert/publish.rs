@@ -48,7 +48,7 @@ pub(crate) struct ReaddressArgs {
     /// Complete new list of recipients: member codes, @GROUP or @all. Use @federation to publish unsealed.
     #[arg(long, required = true, value_name = "MEMBER", value_delimiter = ',')]
     to: Vec<String>,
-    /// New TLP label.
+    /// New TLP label. Lowering it, like adding recipients, requires the operator role.
     #[arg(long, value_parser = enum_parser(Tlp::ALL, Tlp::as_str))]
     tlp: Option<Tlp>,
     /// Reason for the change, visible only to the new audience.
@@ -126,6 +126,9 @@ pub(crate) fn readdress(args: &ReaddressArgs, target: &Target, out: &mut Printer
     let request = json!({"audience": args.to, "tlp": args.tlp, "reason": args.reason});
     let response = api.send(Method::POST, &format!("/api/v1/alerts/{id}/readdress"), Some(&request), &[])?.body;
     print_write_result(&response, &format!("{} replaces {id}", text(&response, "id")), out)?;
+    if !list(&response, "left_out").is_empty() {
+        print::warning(&format!("the new alert omits what other members wrote in: {}", text(&response, "left_out")));
+    }
     if !list(&response, "already_delivered_to").is_empty() {
         print::warning(&format!(
             "already delivered to {}: the old version cannot be recalled",

@@ -1,5 +1,7 @@
 //! `vatra alert list` and `vatra alert show`.
 
+use std::collections::BTreeSet;
+
 use clap::Args;
 use clap::builder::PossibleValuesParser;
 use serde_json::{Value, json};
@@ -25,6 +27,8 @@ const TITLE_CHARS_MAX: usize = 48;
 
 /// Maximum length of a change description in the history table, in characters.
 const OPS_CHARS_MAX: usize = 240;
+/// Maximum length of the supplied names of one change in the history table, in characters.
+const NAMES_CHARS_MAX: usize = 40;
 
 #[derive(Debug, Args)]
 pub(crate) struct ListArgs {
@@ -49,7 +53,7 @@ pub(crate) struct ListArgs {
     /// Apply a filter, such as min_severity=moderate or kind=outage. If repeated, all filters must match.
     #[arg(long = "filter", value_name = "NAME=VALUE", value_parser = input::filter)]
     filters: Vec<(String, String)>,
-    /// List alerts separately instead of grouping those that several members published about the same item.
+    /// List alerts separately instead of grouping those that one member published about the same item.
     #[arg(long)]
     each: bool,
     /// Sort by severity (highest first), then by most recently received.
@@ -67,7 +71,7 @@ pub(crate) struct ListArgs {
 pub(crate) struct ShowArgs {
     /// Alert ID, its first 8 or more digits, or the alert's reference code.
     id: RecordPrefix,
-    /// Show the change history (time, member and change) instead of the current state.
+    /// Show the change history (time, member, token and change) instead of the current state.
     #[arg(long)]
     history: bool,
 }
@@ -97,7 +101,7 @@ pub(crate) fn list(args: &ListArgs, target: &Target, out: &mut Printer) -> anyho
     Ok(Exit::Success)
 }
 
-/// Formats the owner and the number of other members' alerts about the same item, such as `UA +2`.
+/// Formats the owner and the number of its other alerts about the same item, such as `UA +2`.
 fn owners(alert: &Value) -> String {
     match alert.get("same_item").and_then(Value::as_array).map_or(0, Vec::len) {
         0 => text(alert, "owner"),
@@ -181,7 +185,7 @@ pub(crate) fn show(args: &ShowArgs, target: &Target, out: &mut Printer) -> anyho
     } else if args.history {
         // Labels only rise, so the current label covers the whole history.
         out.line(&tlp::heading(tlp::of(&api.get(&format!("/api/v1/alerts/{id}"))?)))?;
-        out.table(&["time", "member", "section", "change"], history_rows(&response))?;
+        out.table(&["time", "member", "token", "section", "change"], history_rows(&response))?;
     } else {
         if view::has_many_indicators(&response) {
             // The view may contain few or none of the indicators, so fetch the first page separately.
@@ -199,9 +203,28 @@ fn history_rows(response: &Value) -> Vec<Vec<String>> {
         let ops = item.get("ops").and_then(Value::as_array).map_or(&[][..], Vec::as_slice);
         let ops: Vec<String> = ops.iter().map(format_op).collect();
         let change = print::truncate(&ops.join("; "), OPS_CHARS_MAX);
-        vec![view::minutes(&text(item, "at")), text(item, "member"), text(item, "section"), change]
+        vec![view::minutes(&text(item, "at")), text(item, "member"), attribution(item), text(item, "section"), change]
     };
     items.iter().map(row).collect()
+}
+
+/// Formats the token behind a change, followed by the unverified names that its request supplied: `desk as "Olena"`.
+fn attribution(item: &Value) -> String {
+    let token = text(item, "token");
+    let supplied_name = |op: &Value| {
+        let key = match op["field"].as_str()? {
+            "timeline" => "author",
+            "acknowledged" => "by",
+            _ => return None,
+        };
+        let value: Value = serde_json::from_str(op["value"].as_str()?).ok()?;
+        value[key].as_str().filter(|name| *name != token).map(|name| format!("\"{name}\""))
+    };
+    let names: BTreeSet<String> = item["ops"].as_array().into_iter().flatten().filter_map(supplied_name).collect();
+    if names.is_empty() {
+        return token;
+    }
+    format!("{token} as {}", print::truncate(&Vec::from_iter(names).join(", "), NAMES_CHARS_MAX))
 }
 
 /// Formats one operation of a change, such as `set title = x`, `add countries UA` or `remove countries UA`.
@@ -209,6 +232,8 @@ fn format_op(op: &Value) -> String {
     let field = text(op, "field");
     match text(op, "op").as_str() {
         "set" => format!("set {field} = {}", text(op, "value")),
+        // The key of a timeline entry is a hash. Show its content instead.
+        "add" if field == "timeline" => format!("add {field} {}", text(op, "value")),
         verb @ ("add" | "remove") => format!("{verb} {field} {}", text(op, "key")),
         _ => "unknown operation".to_owned(),
     }
@@ -220,11 +245,12 @@ mod tests {
 
     #[test]
     fn history_shows_author_and_operations() {
-        let item = json!({"at": "2026-11-24T02:30:00.000Z", "member": "LT", "section": "response(LT)", "ops": [
+        let item = json!({"at": "2026-11-24T02:30:00.000Z", "member": "LT", "token": "desk", "section": "response(LT)",
+            "ops": [
             {"op": "set", "field": "note", "value": "n"}, {"op": "add", "field": "advisories", "key": "u", "value": {}},
             {"op": "remove", "field": "advisories", "key": "v"}, {"op": "unknown"}]});
         let ops = "set note = n; add advisories u; remove advisories v; unknown operation";
-        let expected = ["2026-11-24 02:30", "LT", "response(LT)", ops].map(str::to_owned).to_vec();
+        let expected = ["2026-11-24 02:30", "LT", "desk", "response(LT)", ops].map(str::to_owned).to_vec();
         assert_eq!(history_rows(&json!({"items": [item]})), [expected]);
     }
 }

@@ -63,7 +63,14 @@ impl Tally {
                 self.updated += 1;
                 if !kept.is_empty() {
                     self.kept += 1;
-                    self.report(item, &format!("kept local changes to {}", kept.join(", ")));
+                    let (label, edits): (Vec<String>, Vec<String>) = kept.into_iter().partition(|field| field == "tlp");
+                    if !label.is_empty() {
+                        let remedy = "to lower a label, an operator runs `vatra alert readdress`";
+                        self.warn(item, "kept the stricter tlp, because an import cannot lower a label", remedy);
+                    }
+                    if !edits.is_empty() {
+                        self.report(item, &format!("kept local changes to {}", edits.join(", ")));
+                    }
                 }
             }
             // The alert is closed or belongs to another member, so the local state takes precedence.

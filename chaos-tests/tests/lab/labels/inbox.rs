@@ -1,0 +1,89 @@
+//! Inbox submissions that would change an existing alert.
+
+use chaos_tests::lab::{Client, text};
+use serde_json::{Value, json};
+use ureq::http::Method;
+
+use super::{UA, lone_node, token, wait_audited};
+
+const RED: &str = "marking-definition--5e57c739-391a-4eb3-b6be-7d15ca92d5ed";
+const CLEAR: &str = "marking-definition--613f2e26-407d-48c7-9eca-b8e91df99dc9";
+
+/// Returns the version of one STIX indicator that was modified on `day`.
+fn indicator(name: &str, day: u8, marking: &str) -> Value {
+    json!({
+        "type": "indicator", "spec_version": "2.1", "id": "indicator--8e2e2d2b-17d4-4cbf-938f-98ee46b3cd3f", "name": name,
+        "created": "2026-01-01T00:00:00.000Z", "modified": format!("2026-01-{day:02}T00:00:00.000Z"),
+        "valid_from": "2026-01-01T00:00:00Z", "pattern_type": "stix", "pattern": "[domain-name:value = 'bad.example']",
+        "object_marking_refs": [marking],
+    })
+}
+
+/// Submits `object` and returns the submission id.
+fn submit(tool: &Client, object: Value) -> anyhow::Result<String> {
+    let headers = [("content-type", "application/taxii+json;version=2.1"), ("accept", "*/*")];
+    let envelope = json!({"objects": [object]}).to_string().into_bytes();
+    let status = tool.send_with(Method::POST, "/api/ops/collections/inbox/objects/", &headers, envelope)?;
+    Ok(text(&status.expect_status(202)?, "id"))
+}
+
+fn release(reviewer: &Client, submission: &str, audience: &str, status: u16) -> anyhow::Result<Value> {
+    reviewer
+        .post(&format!("/api/v1/inbox/{submission}/release"), &json!({"audience": [audience]}))?
+        .expect_status(status)
+}
+
+#[test]
+fn submission_cannot_overwrite_or_relabel_a_restricted_alert() -> anyhow::Result<()> {
+    let lab = lone_node()?;
+    let (ua, platform, wallboard) = (
+        lab.client(UA),
+        token(&lab, UA, "platform --role subscriber --tlp red")?,
+        token(&lab, UA, "wallboard --role subscriber --tlp clear")?,
+    );
+    let junior = token(&lab, UA, "junior --role contributor --tlp green")?;
+    let released = release(ua, &submit(&platform, indicator("Secret", 1, RED))?, "LT", 200)?;
+    let id = released["alerts"][0].as_str().unwrap_or_default();
+    let mut withdrawal = indicator("Harmless", 3, CLEAR);
+    withdrawal["revoked"] = true.into();
+    for (object, action) in [(indicator("Harmless", 2, CLEAR), "update"), (withdrawal, "cancel")] {
+        let submission = submit(&wallboard, object)?;
+        let shown = lab.cli(UA).run(["inbox", "show", &submission])?.stdout;
+        assert!(
+            shown.contains(&format!("would {action} existing alert {id}")) && shown.contains("cannot be released"),
+            "{shown}"
+        );
+        assert_eq!(release(ua, &submission, "LT", 403)?["field"], "tlp");
+        let preview = junior.get(&format!("/api/v1/inbox/{submission}"))?.expect_status(200)?;
+        let seen = json!([preview, release(&junior, &submission, "LT", 409)?]).to_string();
+        assert!(!seen.contains(id) && !seen.contains("Secret"), "{seen}");
+    }
+    let state = || ua.alert(id).map(|view| json!([view["title"], view["tlp"], view["status"]]));
+    assert_eq!(state()?, json!(["Secret", "red", "active"]));
+    wait_audited(&lab, UA, &["forbidden", id, "from=red", "to=clear"])?;
+
+    let submission = submit(&platform, indicator("Revised", 4, CLEAR))?;
+    let target = ua.get(&format!("/api/v1/inbox/{submission}"))?.json()["changes"][0].take();
+    assert_eq!(
+        json!([target["id"], target["tlp"], target["draft_tlp"], target["refusal"]]),
+        json!([id, "red", "clear", null])
+    );
+    release(ua, &submission, "@all", 409)?;
+    assert_eq!(release(ua, &submission, "LT", 200)?["kept"][id], json!(["tlp"]));
+    assert_eq!(state()?, json!(["Revised", "red", "active"]));
+    assert!(!junior.get("/api/v1/inbox")?.text.contains(id));
+    Ok(())
+}
+
+#[test]
+fn submission_is_bound_by_the_submitting_token() -> anyhow::Result<()> {
+    let lab = lone_node()?;
+    let (ua, tool) = (lab.client(UA), token(&lab, UA, "tool --role subscriber --tlp clear --may-address LT")?);
+    let submission = submit(&tool, indicator("First", 1, RED))?;
+    assert_eq!(release(ua, &submission, "PL", 403)?["field"], "audience");
+    assert_eq!(ua.alert_count()?, 0);
+    let first = release(ua, &submission, "LT", 200)?;
+    let second = release(ua, &submit(&tool, indicator("Second", 2, RED))?, "LT", 200)?;
+    assert_eq!(first["alerts"], second["alerts"], "a tool may revise its own submission");
+    Ok(())
+}

@@ -1,0 +1,203 @@
+//! The existing alerts that a submission would change, and the permission to change them.
+
+use std::collections::BTreeSet;
+
+use schemars::JsonSchema;
+use serde::Serialize;
+use vatra_model::audience::check_addressable;
+use vatra_model::draft::DraftError;
+use vatra_model::schema::enums::{AlertStatus, Tlp};
+use vatra_model::view::AlertView;
+use vatra_model::{Audience, MemberCode, RecordId};
+use vatra_stream::Filter;
+
+use super::{InboxStorage, Submission};
+use crate::archive::blocking;
+use crate::limits::PAGE_ITEMS_MAX;
+use crate::{Api, AuditEvent, Caller, ListQuery, Problem, Service, ServiceError, ServiceErrorKind};
+
+/// An existing alert that releasing a submission would change.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "SubmissionTarget")]
+pub(super) struct Target {
+    /// Effect of the release: `update` or `cancel`.
+    action: &'static str,
+    /// Alert id.
+    id: RecordId,
+    /// External id that the alert shares with the submitted object.
+    external_id: String,
+    /// Current title.
+    title: String,
+    /// Current status.
+    status: AlertStatus,
+    /// Current label. A release can raise it but not lower it.
+    tlp: Tlp,
+    /// Label of the draft, which is green if the object has none. Null for a cancellation.
+    draft_tlp: Option<Tlp>,
+    /// Audience of the alert, which the release must repeat to update it. Null for the whole federation.
+    audience: Option<Audience>,
+    /// Reason why the submission may not change this alert. Null if it may.
+    refusal: Option<String>,
+}
+
+/// This member's alerts that have the external ids of a submission, whatever their label.
+pub(super) struct Targets {
+    alerts: Vec<AlertView>,
+    member: MemberCode,
+    reviewer: Caller,
+    submission: Submission,
+    /// The other submissions of the same token that are still retained.
+    earlier: Vec<Submission>,
+}
+
+impl Targets {
+    pub(super) async fn find<S: Service>(
+        api: &Api<S>,
+        reviewer: &Caller,
+        submission: &Submission,
+        external_ids: BTreeSet<&str>,
+    ) -> Result<Targets, Problem> {
+        let mut earlier = blocking(api.shared.inbox.clone(), InboxStorage::list).await?;
+        earlier.retain(|other| other.by == submission.by);
+        let member = api.shared.service.identity().member;
+        let alerts = own_alerts(api, member, external_ids).await?;
+        Ok(Targets { alerts, member, reviewer: reviewer.clone(), submission: submission.clone(), earlier })
+    }
+
+    fn with_id(&self, external_id: &str) -> impl Iterator<Item = &AlertView> {
+        self.alerts.iter().filter(move |alert| alert.external_id.as_deref() == Some(external_id))
+    }
+
+    /// Describes the alerts within the reviewer's clearance that an item would change. `draft_tlp` is `None` for a
+    /// withdrawal.
+    pub(super) fn preview(&self, external_id: &str, draft_tlp: Option<Tlp>) -> Vec<Target> {
+        let is_affected = |alert: &AlertView| draft_tlp.map_or(!alert.status.is_terminal(), |_| is_updatable(alert));
+        let readable = self.with_id(external_id).filter(|alert| alert.tlp <= self.reviewer.clearance());
+        let describe = |alert: &AlertView| Target {
+            action: if draft_tlp.is_some() { "update" } else { "cancel" },
+            id: alert.id,
+            external_id: external_id.to_owned(),
+            title: alert.title.clone(),
+            status: alert.status,
+            tlp: alert.tlp,
+            draft_tlp,
+            audience: alert.audience.clone(),
+            refusal: self.check(alert).err().map(|error| error.detail),
+        };
+        readable.filter(|alert| is_affected(alert)).map(describe).collect()
+    }
+
+    /// Returns the alerts that a withdrawal applies to. Fails unless all active ones may be changed.
+    pub(super) fn to_cancel(&self, external_id: &str) -> Result<Vec<&AlertView>, ServiceError> {
+        self.with_id(external_id)
+            .filter(|alert| !alert.status.is_terminal())
+            .try_for_each(|alert| self.check(alert))?;
+        Ok(self.with_id(external_id).collect())
+    }
+
+    /// Returns the alert that a draft for `audience` would update, or `None` if it would create one.
+    pub(super) fn to_update(
+        &self,
+        external_id: &str,
+        audience: Option<&Audience>,
+    ) -> Result<Option<&AlertView>, ServiceError> {
+        let same = Vec::from_iter(self.with_id(external_id).filter(|alert| alert.audience.as_ref() == audience));
+        // With a different audience, the draft would become a separate alert instead of a new version.
+        if same.is_empty()
+            && let Some(other) = self.with_id(external_id).min_by_key(|alert| alert.tlp)
+        {
+            self.check_reviewer_clearance(other)?;
+            let detail = "an earlier version was released to a different audience";
+            return Err(ServiceError::new(ServiceErrorKind::Conflict, detail)
+                .with_field("audience")
+                .with_remedy("specify the same audience with --to"));
+        }
+        same.into_iter().find(|alert| is_updatable(alert)).map(|alert| self.check(alert).map(|()| alert)).transpose()
+    }
+
+    /// Audits the label changes that a refused draft asked for.
+    pub(super) fn audit_refusal(&self, service: &impl Service, external_id: &str, to: Tlp) {
+        for alert in self.with_id(external_id).filter(|alert| alert.tlp != to) {
+            service.audit(AuditEvent::label_change(&self.reviewer, alert.id, alert.tlp, to, "forbidden"));
+        }
+    }
+
+    /// Converts the result of an audience check into a refusal that names the submitting token.
+    pub(super) fn submitter_error(&self, error: DraftError) -> ServiceError {
+        let detail = format!("submitted by token {:?}: {} {}", self.submission.by, error.field, error.problem);
+        ServiceError::new(ServiceErrorKind::NotCleared, detail).with_field(error.field).with_remedy(error.remedy)
+    }
+
+    /// Checks that both the reviewer and the submitting token may change `alert`.
+    fn check(&self, alert: &AlertView) -> Result<(), ServiceError> {
+        self.check_reviewer_clearance(alert)?;
+        // A tool may revise what it submitted itself, unless the label has been raised since.
+        let is_own = self.earlier.iter().any(|earlier| earlier.alerts.contains(&alert.id) && earlier.tlp >= alert.tlp);
+        if alert.tlp > self.submission.clearance && !is_own {
+            let Submission { by, clearance, .. } = &self.submission;
+            let detail = format!(
+                "the submission would change alert {} with tlp {}, but token {by:?} is only cleared for {clearance}",
+                alert.id, alert.tlp
+            );
+            return Err(ServiceError::new(ServiceErrorKind::NotCleared, detail).with_field("tlp").with_remedy(
+                format!("reject it, or have it submitted with a token created with --tlp {}", alert.tlp),
+            ));
+        }
+        let audience = alert.audience.as_ref();
+        check_addressable(audience, self.member, self.submission.may_address.as_deref())
+            .map_err(|error| self.submitter_error(error))?;
+        check_addressable(audience, self.member, self.reviewer.may_address())
+            .map_err(|error| ServiceError { kind: ServiceErrorKind::NotCleared, ..error.into() })
+    }
+
+    /// Rejects an alert that the reviewer cannot read. The error reveals only that the external id is in use (ADR 0044).
+    fn check_reviewer_clearance(&self, alert: &AlertView) -> Result<(), ServiceError> {
+        if alert.tlp <= self.reviewer.clearance() {
+            return Ok(());
+        }
+        Err(ServiceError::new(
+            ServiceErrorKind::Conflict,
+            "external_id belongs to a record that this token cannot access",
+        )
+        .with_field("external_id")
+        .with_remedy("ask a reviewer with a higher clearance to decide on the submission"))
+    }
+}
+
+/// Returns whether a draft can update `alert`. Writers are part of a record's id, and drafts have no co-writers.
+fn is_updatable(alert: &AlertView) -> bool {
+    alert.writers.len() == 1
+}
+
+/// Returns the alerts of `member` that have one of the given external ids, regardless of TLP label.
+async fn own_alerts<S: Service>(
+    api: &Api<S>,
+    member: MemberCode,
+    ids: BTreeSet<&str>,
+) -> Result<Vec<AlertView>, Problem> {
+    // Query by the longest common prefix of the sorted ids, then keep only exact matches.
+    let [first, last] = [ids.first(), ids.last()].map(|id| id.copied().unwrap_or_default().chars());
+    let common: String = first.zip(last).map_while(|(one, other)| (one == other).then_some(one)).chain(['*']).collect();
+    let filter = Filter::parse([("external_id", &*common), ("owner", member.as_str())])?;
+    let mut query = ListQuery {
+        filter,
+        id: None,
+        clearance: Tlp::Red,
+        since: None,
+        before: None,
+        limit: PAGE_ITEMS_MAX,
+        is_grouped: false,
+        bytes_max: usize::MAX,
+        wants_total: false,
+    };
+    let mut found = Vec::new();
+    loop {
+        let page = api.shared.service.alerts(query.clone()).await?;
+        let alerts = page.items.iter().filter_map(|item| serde_json::from_slice::<AlertView>(&item.json).ok());
+        found.extend(alerts.filter(|alert| alert.external_id.as_deref().is_some_and(|id| ids.contains(id))));
+        query.before = page.next;
+        if page.next.is_none() {
+            return Ok(found);
+        }
+    }
+}
