@@ -126,6 +126,42 @@ def sealed_alert_shows_its_recipients(ua, lt):
     lt.find("main", "TLP:AMBER")
 
 
+def forbidden_label_changes_are_not_offered(ua, lt):
+    shared = lt.publish("Joint investigation", tlp="amber", audience=["UA"], writers=["UA", "LT"])
+    entry = {"at": "2020-01-01T00:00:00Z", "author": "Minister", "text": "Approved"}
+    lt.call("PATCH", f"/alerts/{shared}", {"timeline": [entry]})
+    lt.call("PUT", f"/alerts/{shared}/response", {"acknowledged": {"by": "Night shift"}})
+    token = lt.call("GET", "/me")["name"]
+    ua.until("the alert", lambda: any(item["id"] == shared for item in ua.call("GET", "/alerts")["items"]))
+    ua.go(f"#/alert/{shared}")
+    ua.find(".history li", f"Minister: Approved (LT, token {token}) (stated time:")
+    ua.find(".history li", f"(“Night shift”, LT, token {token})")
+    ua.find(".actions a", "Edit")
+    assert "Change recipients" not in ua.find(".actions").text, "only the owner may readdress"
+    offered = "return [...document.querySelectorAll(arguments[0])].map(input => input.value)"
+    ua.go(f"#/alert/{shared}/update")
+    ua.find("[name=title]")
+    assert ua.run(offered, "[name=tlp]") == ["amber", "amber+strict", "red"]
+
+    # The dialog depends on the role that the node reported for the token.
+    set_me = "return import('/js/state.js').then(({ default: state }) => { state.me = arguments[0]; })"
+    me = lt.call("GET", "/me")
+    lt.go(f"#/alert/{shared}")
+    lt.find("h1", "Joint investigation")
+    lt.run(set_me, me | {"role": "contributor"})
+    lt.find(".actions button", "Change recipients").click()
+    lt.find("dialog[open]", "You need the Operator role")
+    assert lt.run(offered, "dialog [name=tlp], dialog [name=open]") == ["amber", "amber+strict", "red"]
+    lt.find("dialog button", "Back").click()
+    lt.run(set_me, me | {"may_address": []})
+    lt.go("#/board")
+    lt.find("tr[data-id]")
+    lt.go(f"#/alert/{shared}")
+    lt.find(".history li", "Approved")
+    assert not any(action in lt.find(".actions").text for action in ("Edit", "Respond", "Resolve"))
+    lt.run(set_me, me)
+
+
 def quiet_hours_suppress_only_non_flash_alerts(ua, lt):
     ua.go("#/board")
     ua.find("tr[data-id]")
@@ -267,6 +303,7 @@ try:
     quiet_hours_suppress_only_non_flash_alerts(ua, lt)
     many_tabs_do_not_exhaust_connections(ua, lt)
     sealed_alert_shows_its_recipients(ua, lt)
+    forbidden_label_changes_are_not_offered(ua, lt)
     exercise_alerts_are_kept_separate(ua, lt)
     every_view_is_accessible(ua)
     for desk in (ua, lt):

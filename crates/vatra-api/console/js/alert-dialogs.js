@@ -34,7 +34,7 @@ async function submit(dialog, problem, write) {
 
 export function openResponseDialog(alert, onClose) {
   if (!alert) return;
-  const reason = readOnlyReason();
+  const reason = readOnlyReason(alert);
   if (reason) return toast(reason);
   const { title } = textOf(alert);
   const previous = alert.responses[ownMember()];

@@ -44,7 +44,6 @@ const fieldLabels = fields => [...new Set(fields)]
   .map(field => (field ? label('field', field) : t('history.unknownField'))).join(', ');
 
 function describeChange({ member, section, action, ops }) {
-  // A change has no operations if its TLP label at the time was above our clearance.
   if (!ops.length) return rich('history.changed', { member });
   const fields = ops.map(op => op.field);
   if (section === 'core') {
@@ -61,20 +60,48 @@ function describeChange({ member, section, action, ops }) {
     : rich('history.responded', { member, fields: fieldLabels(entered) });
 }
 
-/** Renders the alert's changes and timeline entries, newest first. */
-export function historySection(alert, items) {
+/** Parses the JSON value of an operation. Another member's node may have written anything. */
+function parseValue(op) {
+  try {
+    return JSON.parse(op?.value) ?? {};
+  } catch {
+    return {};
+  }
+}
+
+/** Names the token behind a change, beside the unverified `name` that its request supplied. */
+function attribution({ member, token }, name) {
+  if (!token) return null;
+  return typeof name === 'string' && name !== token ? t('history.nameAndToken', { name, member, token })
+    : t('history.token', { member, token });
+}
+
+/** Describes the timeline entries that a change added. The time of the change comes from its node, unlike theirs. */
+const timelineEvents = item => item.ops.filter(op => op.field === 'timeline').map(parseValue)
+  .filter(({ text }) => typeof text === 'string').map(({ at, author, text }) => ({
+    at: item.at,
+    message: rich('history.timelineEntry', { author: typeof author === 'string' ? author : item.member, text }),
+    note: separated(' ', attribution(item) ?? `(${item.member})`,
+      typeof at === 'string' && Math.abs(Date.parse(at) - Date.parse(item.at)) > DELAY_THRESHOLD_MS
+        && t('history.statedTime', { time: formatTime(at) })),
+    isEvent: true,
+  }));
+
+/** Renders an alert's changes and timeline entries, newest first. */
+export function historySection(items) {
   // Skip changes that only add timeline entries, since those entries are listed themselves.
   const changes = items.filter(item => !item.ops.length || item.ops.some(op => op.field !== 'timeline')).map(item => ({
     at: item.at,
     delayMs: Date.parse(item.received_at) - Date.parse(item.at),
     message: describeChange(item),
+    note: attribution(item, parseValue(item.ops.find(op => op.field === 'acknowledged')).by),
     isEvent: item.section === 'core',
   }));
-  const events = alert.timeline.map(({ at, author, text }) =>
-    ({ at, message: rich('history.timelineEntry', { author: author ?? alert.owner, text }), isEvent: true }));
+  const events = items.filter(item => item.section === 'core').flatMap(item => timelineEvents(item).reverse());
   const entries = [...changes, ...events].sort((a, b) => Date.parse(b.at) - Date.parse(a.at));
-  const row = ({ at, delayMs, message, isEvent }) => h('li', { class: isEvent && 'event' }, h('time', formatTime(at)),
-    h('p', message,
+  const row = ({ at, delayMs, message, note, isEvent }) => h('li', { class: isEvent && 'event' },
+    h('time', formatTime(at)),
+    h('p', message, note && h('small', ' ', note),
       delayMs > DELAY_THRESHOLD_MS && h('small', ' ', t('history.delay', { duration: formatDuration(delayMs) }))));
   return entries.length > 0 && h('section', h('h2', t('history.title')),
     h('ol', { class: 'history', tabindex: 0, 'aria-label': t('history.label') }, entries.map(row)));

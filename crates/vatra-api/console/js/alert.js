@@ -45,7 +45,7 @@ export function openAlert(main, id) {
       sidebar)));
   setChildren(main, article);
 
-  const canWrite = () => etag !== null && alert.writers.includes(ownMember()) && !readOnlyReason();
+  const canWrite = () => etag !== null && alert.writers.includes(ownMember()) && !readOnlyReason(alert);
   const claimToken = () => state.claims.get(id)?.token;
   const actions = {
     respond: () => openResponseDialog(alert, () => main.querySelector('#own-response')?.focus()),
@@ -99,8 +99,8 @@ export function openAlert(main, id) {
       text.body && h('section', { class: 'prose', lang: text.lang }, markdown(text.body)),
       responseTable(alert, reach, memberOrder));
     patch(ownStatus, h('h2', nameOf(ownMember())), ownResponse());
-    detailsForm.hidden = readOnlyReason() !== null;
-    patch(sidebar, deliverySection(alert, reach), historySection(alert, history),
+    detailsForm.hidden = readOnlyReason(alert) !== null;
+    patch(sidebar, deliverySection(alert, reach), historySection(history),
       detailsSection(alert, indicators ?? alert.indicators ?? [], loadAllIndicators));
   }
 
@@ -108,7 +108,7 @@ export function openAlert(main, id) {
     const { acknowledged } = alert.responses[ownMember()] ?? {};
     if (!acknowledged && isUnacknowledged(alert)) {
       return h('p', h('b', t('alert.unacknowledged')),
-        !readOnlyReason() && [' ', rich('alert.acknowledgeHint', { keys: [kbd('a'), ' ', kbd('Enter')] })]);
+        !readOnlyReason(alert) && [' ', rich('alert.acknowledgeHint', { keys: [kbd('a'), ' ', kbd('Enter')] })]);
     }
     return h('p', statusBadge(displayStatus(progressOf(alert, ownMember()))), acknowledged
       && h('small', ' ', t('alert.acknowledgedAt', { time: formatTime(acknowledged.at), name: acknowledged.by })));
@@ -153,14 +153,14 @@ export function openAlert(main, id) {
   }
 
   function openDetailsForm() {
-    if (readOnlyReason()) return toast(readOnlyReason());
+    if (readOnlyReason(alert)) return toast(readOnlyReason(alert));
     detailsForm.open = true;
     detailsForm.querySelector('textarea').focus();
   }
 
   function openEditor() {
     if (canWrite()) location.hash = `#/alert/${id}/update`;
-    else toast(readOnlyReason() ?? t('alert.editForbidden', { members: formatList(alert?.writers ?? []) }));
+    else toast(readOnlyReason(alert) ?? t('alert.editForbidden', { members: formatList(alert?.writers ?? []) }));
   }
 
   render();

@@ -19,7 +19,7 @@ export function columnClass(member) {
 function statusCell(alert, member) {
   const status = statusAt(alert, member);
   const needsAck = member === ownMember() && isUnacknowledged(alert);
-  const prompt = () => (readOnlyReason() ? h('span', { class: 'unacknowledged' }, statusIcon(status))
+  const prompt = () => (readOnlyReason(alert) ? h('span', { class: 'unacknowledged' }, statusIcon(status))
     : h('kbd', { class: 'ack', 'aria-hidden': 'true' }, 'a'));
   const description = [statusLabel(status), needsAck && t('filter.unacknowledged'),
     isUnreachable(member) && unreachableLabel(member)];

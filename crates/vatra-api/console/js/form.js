@@ -1,6 +1,6 @@
 // The form for publishing or editing an alert, with a preview of its recipients.
 
-import state, { exercises, ownMember, readOnlyReason } from './state.js';
+import state, { exercises, mayAddress, ownMember, readOnlyReason } from './state.js';
 import { h, kbd, patch, setChildren } from './dom.js';
 import { ApiError, NetworkError, request } from './api.js';
 import { errorLine } from './dialog.js';
@@ -46,6 +46,7 @@ export function openForm(main, id) {
     }
     if (isClosed) return;
     if (view.data && !view.data.writers.includes(ownMember())) return showError(t('form.editForbidden'));
+    if (view.data && readOnlyReason(view.data)) return showError(readOnlyReason(view.data));
     show(openDraft(id, view.data, view.etag));
     form.focus();
   }
@@ -99,7 +100,7 @@ function renderForm(main, draft, onDiscard, onConflict) {
       !id && realms.length > 1 && radios('exercise', t('field.exercise'), realms, realmLabel),
       text('title', t('field.title'), { maxlength: 256 }),
       radios('severity', t('field.severity'), SEVERITIES, value => [severityIcon(value), label('severity', value)]),
-      radios('tlp', t('field.tlp'), allowedTlpLevels(), tlpBadge),
+      radios('tlp', t('field.tlp'), allowedTlpLevels(draft.base.tlp), tlpBadge),
       audienceRow,
       radios('kind', t('field.kind'), KINDS, VALUE_LABELS.kind, Boolean(id)),
       checkboxes('sectors', t('field.sectors'), SECTORS, VALUE_LABELS.sectors),
@@ -122,9 +123,13 @@ function renderForm(main, draft, onDiscard, onConflict) {
     if (!values.title.trim()) return t('form.titleRequired');
     if (!id && realms.length > 1 && values.exercise === null) return t('form.realmRequired');
     if (!values.severity) return t('form.severityRequired');
-    if (!values.tlp) return t('form.tlpRequired');
+    if (!allowedTlpLevels(draft.base.tlp).includes(values.tlp)) return t('form.tlpRequired');
     if (needsAudience(values.tlp) && !values.audience.length && !values.exercise) {
       return id ? t('form.changeRecipientsFirst') : t('form.recipientsRequired');
+    }
+    const effective = effectiveValues();
+    if (!mayAddress(effective.audience.length ? recipientsOf(effective) : null)) {
+      return values.exercise ? t('error.audienceForbidden') : t('form.recipientsRequired');
     }
     if (!values.sectors.length) return t('form.sectorRequired');
     if (id && !Object.keys(changesOf(draft)).length) return t('form.noChanges');

@@ -1,6 +1,6 @@
 // Recipients of an alert: the preview beside the form, the TLP:RED confirmation and the readdress dialog.
 
-import state, { connectionOf, isUnreachable, members, nameOf, onDuty, otherMembers, ownMember,
+import state, { connectionOf, hasRole, isUnreachable, mayAddress, members, nameOf, onDuty, otherMembers, ownMember,
   unreachableLabel } from './state.js';
 import { h, patch, setChildren } from './dom.js';
 import { request } from './api.js';
@@ -11,13 +11,15 @@ import { formatList, label, rich, t } from './i18n.js';
 import { sealedBadge, tlpBadge } from './icons.js';
 import { toast } from './toast.js';
 
-/** Returns the TLP levels within the token's clearance. */
-export const allowedTlpLevels = () => TLP_LEVELS.slice(0, TLP_LEVELS.indexOf(state.me.clearance) + 1);
+/** Returns the TLP levels from `lowest` up to the token's clearance. */
+export const allowedTlpLevels = lowest =>
+  TLP_LEVELS.slice(TLP_LEVELS.indexOf(lowest ?? 'clear'), TLP_LEVELS.indexOf(state.me.clearance) + 1);
 export const needsAudience = tlp => ![null, 'clear', 'green'].includes(tlp);
 
-/** Returns the members and groups that an audience can contain. */
+/** Returns the members and groups that the token may address. */
 export const audienceOptions = () =>
-  [...otherMembers(), ...Object.keys(state.charter.groups).map(name => `@${name}`), '@all'];
+  [...otherMembers(), ...Object.keys(state.charter.groups).map(name => `@${name}`), '@all']
+    .filter(name => mayAddress(recipientsOf({ audience: [name] })));
 
 /** Returns the other members that could read the alert. A restricted alert without an audience has no recipients. */
 export function recipientsOf({ tlp, audience }) {
@@ -73,7 +75,12 @@ export const removedRecipients = (before, after) => (before.audience ?? members(
   .filter(member => after.audience && !after.audience.includes(member));
 
 export function openReaddressDialog(alert, etag) {
-  const selected = (alert.audience ?? ['@all']).filter(code => audienceOptions().includes(code));
+  // Only an operator may lower the label or add readers.
+  const mayWiden = hasRole('operator');
+  const mayAddReaders = mayWiden || !alert.audience;
+  const options = audienceOptions()
+    .filter(name => mayAddReaders || recipientsOf({ audience: [name] }).every(code => alert.audience.includes(code)));
+  const selected = (alert.audience ?? ['@all']).filter(code => options.includes(code));
   const values = { tlp: alert.tlp, audience: selected, reason: '', open: [] };
   const [summary, problem] = [h('div', { role: 'status' }), errorLine()];
   const button = h('button', { class: 'primary', type: 'button', onclick: send }, t('readdress.submit'));
@@ -97,7 +104,9 @@ export function openReaddressDialog(alert, etag) {
     try {
       const { data } = await request('POST', `/alerts/${alert.id}/readdress`, { body, headers: { 'If-Match': etag } });
       dialog.close();
-      toast(missingKeyWarning(data) ?? t('readdress.done'));
+      const leftOut = data.left_out
+        && t('readdress.leftOut', { fields: formatList(data.left_out.map(field => label('field', field))) });
+      toast([missingKeyWarning(data), leftOut].filter(Boolean).join(' ') || t('readdress.done'));
       location.hash = `#/alert/${data.id}`;
     } catch (error) {
       setChildren(problem, error.message);
@@ -106,10 +115,12 @@ export function openReaddressDialog(alert, etag) {
 
   const dialog = openDialog({ class: 'prompt readdress', 'aria-label': t('readdress.title') }, [
     h('div', { class: 'fields' },
-      radios('tlp', t('field.tlp'), allowedTlpLevels(), tlpBadge),
-      checkboxes('audience', t('field.audience'), audienceOptions(), String),
-      checkboxes('open', t('readdress.or'), ['@federation'], () => t('readdress.federation')),
+      radios('tlp', t('field.tlp'), allowedTlpLevels(mayWiden ? null : alert.tlp), tlpBadge),
+      checkboxes('audience', t('field.audience'), options, String),
+      mayAddReaders && mayAddress(null)
+        && checkboxes('open', t('readdress.or'), ['@federation'], () => t('readdress.federation')),
       text('reason', t('common.reason'), { maxlength: 200 })),
+    !mayWiden && h('p', { class: 'hint' }, t('readdress.operatorHint')),
     summary,
     h('p', { class: 'reason' }, button, h('button', { onclick: () => dialog.close() }, t('common.back'))),
     problem,

@@ -31,11 +31,16 @@ export default state;
 
 export const hasRole = role => state.me !== null && ROLES.indexOf(state.me.role) >= ROLES.indexOf(role);
 
-/** Returns a message that explains why writing is not possible now, or null if it is possible. */
-export function readOnlyReason() {
+/** Returns whether the token may write to `audience`: a list of members, or null for the whole federation. */
+export const mayAddress = audience => !state.me.may_address
+  || Boolean(audience?.every(member => member === state.me.member || state.me.may_address.includes(member)));
+
+/** Returns a message that explains why writing (to `alert`, if given) is not possible now, or null if it is. */
+export function readOnlyReason(alert) {
   const { store, name: node } = state.status;
   if (state.offlineSince) return t('error.offline', { node });
   if (!hasRole('contributor')) return t('error.readOnlyToken');
+  if (alert && !mayAddress(alert.audience)) return t('error.audienceForbidden');
   if (store.state === 'ok') return null;
   return store.reason ? t('error.readOnlyNodeWithReason', { node, reason: store.reason })
     : t('error.readOnlyNode', { node });
