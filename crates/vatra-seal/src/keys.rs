@@ -18,7 +18,7 @@ type PrivateKey = <X25519 as Kem>::PrivateKey;
 
 /// The secret sealing keys of a node. A node that only relays has none.
 #[derive(Clone, Default)]
-pub struct SealingKeys(Vec<([u8; 32], PrivateKey)>);
+pub struct SealingKeys(pub(crate) Vec<([u8; 32], PrivateKey)>);
 
 impl SealingKeys {
     /// Creates a key set from X25519 secrets, ignoring duplicates.

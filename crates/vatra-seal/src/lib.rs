@@ -14,6 +14,7 @@
 //! - [`Readers`] is an audience with the public key of each member.
 //! - [`SealedLog`] encrypts and decrypts the changes of one log.
 //! - [`SealedWriter`] and [`SealedReader`] encrypt a whole file, such as a bundle, for one member.
+//! - [`SettingsKey`] encrypts and authenticates settings that the nodes of one member share.
 //! - [`passphrase`] encrypts a key for storage.
 //!
 //! # Call sequence
@@ -59,12 +60,14 @@ mod keys;
 mod log;
 pub mod passphrase;
 mod readers;
+mod settings;
 
 pub use self::cipher::{OpenError, PLAIN_BYTES_MAX};
 pub use self::file::{SEALED_MAGIC, SealedReader, SealedWriter};
 pub use self::keys::{SEALING_KEYS_MAX, SealingKeys, public_key};
 pub use self::log::{LogKey, SealedLog, UnwrapError};
 pub use self::readers::Readers;
+pub use self::settings::SettingsKey;
 
 #[cfg(test)]
 mod tests;
