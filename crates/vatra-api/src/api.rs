@@ -434,7 +434,7 @@ impl<S: Service> Call<S> {
             Operation::ReplaySubscription => subscriptions::replay(self).boxed(),
             Operation::PauseSubscription => subscriptions::control(self, SubscriptionAction::Pause).boxed(),
             Operation::ResumeSubscription => subscriptions::control(self, SubscriptionAction::Resume).boxed(),
-            Operation::DiscardDeadLetters => subscriptions::control(self, SubscriptionAction::Discard).boxed(),
+            Operation::DiscardDeadLetters => subscriptions::discard(self).boxed(),
             Operation::RemoveSubscription => subscriptions::control(self, SubscriptionAction::Remove).boxed(),
             Operation::ListSubmissions => inbox::list(self).boxed(),
             Operation::ReadSubmission => inbox::read(self).boxed(),

@@ -5,6 +5,7 @@ mod targets;
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::sync::Arc;
 use std::time::SystemTime;
 
 use axum::http::StatusCode;
@@ -26,7 +27,7 @@ pub(crate) use self::storage::InboxStorage;
 use self::targets::{Target, Targets};
 use crate::api::{Call, to_json_response};
 use crate::archive::blocking;
-use crate::audit::{audit_action, is_restricted};
+use crate::audit::{audit_action, audit_reads, is_restricted};
 use crate::routes::Operation;
 use crate::{
     Api, Caller, CloseAction, IfMatch, NewAlert, OnExisting, Problem, Service, ServiceError, ServiceErrorKind,
@@ -302,6 +303,12 @@ pub(crate) async fn read<S: Service>(mut call: Call<S>) -> Result<Response, Prob
     let targets =
         Targets::find(&call.api, &call.caller, &submission, items.iter().map(|(id, _)| *id).collect()).await?;
     parsed.changes = items.iter().flat_map(|(id, tlp)| targets.preview(id, *tlp)).collect();
+    audit_reads(
+        call.service(),
+        &call.caller,
+        "readSubmission",
+        parsed.changes.iter().map(|target| (target.id, target.tlp)),
+    );
     Ok(to_json_response(StatusCode::OK, &parsed))
 }
 

@@ -145,5 +145,6 @@ pub use status::{
     StoreStatus,
 };
 pub use subscriptions::{
-    NamedSubscription, OpenedSubscription, SinkStatus, SubscriptionAction, SubscriptionRequest, Subscriptions,
+    NamedSubscription, OpenedSubscription, SinkCreator, SinkStatus, SubscriptionAction, SubscriptionRequest,
+    Subscriptions,
 };

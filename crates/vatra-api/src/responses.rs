@@ -189,6 +189,8 @@ enum EventData {
     /// Payload of `vatra.reset`: the cursor after which the stream continues, and why the subscriber's cursor was not
     /// used.
     Reset { to: CursorText, reason: String },
+    /// Payload of `vatra.incomplete`: which events this node cannot deliver, and why.
+    Incomplete { reason: String },
 }
 
 fn event_types() -> Vec<String> {
@@ -197,6 +199,7 @@ fn event_types() -> Vec<String> {
         "vatra.checkpoint",
         "vatra.lagged",
         "vatra.reset",
+        "vatra.incomplete",
         "vatra.status.changed",
         "vatra.reach.changed",
         "vatra.claims.changed",

@@ -46,6 +46,7 @@ pub(crate) async fn follow<S: Service>(call: Call<S>, framing: Framing) -> Resul
         Some(name) => {
             let opened = call.service().open_subscription(&call.caller, validate_name(&name)?, start).await?;
             let subscription = hub.subscribe(&opened.start, filter.with(&opened.filter)?, clearance)?;
+            let subscription = opened.incomplete.into_iter().fold(subscription, Subscription::incomplete);
             // Grouping picks each item's representative alert by stream order, so flash alerts must not be reordered.
             (if is_grouped { subscription } else { subscription.flash_first() }, opened.changed)
         }

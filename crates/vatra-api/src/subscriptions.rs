@@ -30,6 +30,7 @@ pub trait Subscriptions {
     /// Creates a subscription or replaces its settings.
     fn put_subscription(
         &self,
+        caller: &Caller,
         name: String,
         request: SubscriptionRequest,
     ) -> impl Future<Output = Result<NamedSubscription, ServiceError>> + Send;
@@ -59,6 +60,8 @@ pub struct OpenedSubscription {
     pub filter: Vec<String>,
     /// Future that resolves when the subscription is paused, repositioned or removed.
     pub changed: BoxFuture<'static, ()>,
+    /// Reason why this node cannot deliver all of the subscription's events, if it cannot.
+    pub incomplete: Option<String>,
 }
 
 /// An action on a named subscription.
@@ -73,7 +76,10 @@ pub enum SubscriptionAction {
     /// Redelivers the events stored since the given time, or all events if `None`.
     Replay(Option<WallMs>),
     /// Discards the dead letters.
-    Discard,
+    Discard {
+        /// Whether to include those that withdraw a record, such as cancellations and erasures.
+        withdrawals: bool,
+    },
     /// Deletes the subscription.
     Remove,
 }
@@ -105,6 +111,9 @@ pub struct NamedSubscription {
     /// cursor.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub behind: Option<u64>,
+    /// Whether the subscription was last consumed on this node, which cannot decrypt sealed records.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub incomplete: bool,
 }
 
 /// Status of a sink. Secrets are omitted.
@@ -116,13 +125,38 @@ pub struct SinkStatus {
     pub receiver: String,
     /// Most restrictive TLP label that the sink receives.
     pub tlp: Tlp,
-    /// Whether the sink receives the audit log instead of records. Its `failing` then describes only this node.
+    /// Whether the sink receives the audit log instead of records. `failing` and `undeliverable` then describe only
+    /// this node.
     pub audit: bool,
+    /// Whether the sink can receive sealed records. If not, it was created on a relay-only node, and only that node
+    /// delivers it.
+    pub sealed: bool,
+    /// The node and token that created the sink. The sink pauses when either is revoked.
+    pub created_by: SinkCreator,
+    /// Name of the node that delivers the sink. Absent while it is paused, or if no reachable node can deliver it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub delivered_by: Option<String>,
+    /// Whether only an administrator can resume the sink, because its creator was revoked or it was recovered from a
+    /// backup.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub needs_approval: bool,
+    /// Whether no reachable node is able to deliver the sink. `failing` gives this node's reason.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub undeliverable: bool,
     /// The failure that is blocking delivery, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub failing: Option<Failure>,
     /// Records that the receiver rejected.
     pub dead_letters: BTreeMap<RecordId, Failure>,
+}
+
+/// The creator of a sink.
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+pub struct SinkCreator {
+    /// Name of the node.
+    pub node: String,
+    /// Name of the API token on that node.
+    pub token: String,
 }
 
 /// The subscriptions that are visible to the client.
@@ -163,6 +197,14 @@ pub(crate) struct AcknowledgeBody {
 pub(crate) struct ReplayBody {
     /// Time from which to redeliver, by this node's clock. Defaults to the oldest event.
     since: Option<WallMs>,
+}
+
+/// Request to discard dead letters.
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct DiscardBody {
+    /// Whether to also discard cancellations and erasures. The receiver then keeps records that were withdrawn.
+    withdrawals: bool,
 }
 
 pub(crate) fn validate_name(name: &str) -> Result<String, Problem> {
@@ -228,7 +270,7 @@ pub(crate) async fn put<S: Service>(mut call: Call<S>) -> Result<Response, Probl
     }
     Ok(to_json_response(
         StatusCode::OK,
-        &redact_for(&call.caller, call.service().put_subscription(name, request).await?),
+        &redact_for(&call.caller, call.service().put_subscription(&call.caller, name, request).await?),
     ))
 }
 
@@ -242,6 +284,12 @@ pub(crate) async fn acknowledge<S: Service>(mut call: Call<S>) -> Result<Respons
 pub(crate) async fn replay<S: Service>(mut call: Call<S>) -> Result<Response, Problem> {
     let body: ReplayBody = json::parse(&call.json_body().await?, &[])?;
     control(call, SubscriptionAction::Replay(body.since)).await
+}
+
+pub(crate) async fn discard<S: Service>(mut call: Call<S>) -> Result<Response, Problem> {
+    let body = call.optional_json_body().await?;
+    let DiscardBody { withdrawals } = if body.is_empty() { DiscardBody::default() } else { json::parse(&body, &[])? };
+    control(call, SubscriptionAction::Discard { withdrawals }).await
 }
 
 pub(crate) async fn control<S: Service>(call: Call<S>, action: SubscriptionAction) -> Result<Response, Problem> {

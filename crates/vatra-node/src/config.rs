@@ -12,6 +12,7 @@ pub mod keys;
 mod kind;
 #[cfg(test)]
 mod reference;
+pub(crate) mod retired_keys;
 mod schema;
 pub mod sealing;
 mod source;
@@ -29,6 +30,7 @@ use vatra_model::certificate::SignedCertificate;
 use vatra_model::charter::{CHARTER_BYTES_MAX, Charter};
 use vatra_model::schema::enums::Tlp;
 use vatra_model::{MemberCode, NodeKey};
+use vatra_sinks::Destination;
 use vatra_transport::DialAddress;
 
 pub use self::admission::NotAdmitted;
@@ -73,6 +75,8 @@ pub struct NodeConfig {
     pub charter_file: PathBuf,
     /// Sealing keys and the `[sealing]` settings.
     pub sealing: SealingConfig,
+    /// The destinations that sinks may deliver to, or `None` if they are not restricted.
+    pub allowed_destinations: Option<Vec<Destination>>,
     /// Settings for links to other nodes.
     pub mesh: MeshConfig,
     /// API listeners and access control.
@@ -244,6 +248,7 @@ impl NodeConfig {
         Ok(NodeConfig {
             dir: dir.to_owned(),
             sealing: SealingConfig { keys: sealing::load(dir)?, hold: file.hold(identity.member, &charter)? },
+            allowed_destinations: file.allowed_destinations()?,
             mesh: file.mesh()?,
             api,
             store: file.store(dir)?,

@@ -46,6 +46,7 @@ pub use self::readdress::ReaddressParams;
 pub use self::sealing::SealingConfig;
 use crate::health::disk_wait::DiskWait;
 use crate::health::metrics::Metrics;
+use crate::site::StreamPoint;
 
 /// An input to [`NodeCore::round`].
 #[derive(Debug)]
@@ -280,6 +281,18 @@ impl NodeCore {
             && !self.backlog.pruning.is_scanning()
     }
 
+    /// Returns whether some stored entries have not been decrypted or applied yet.
+    #[must_use]
+    pub fn has_unprojected_entries(&self) -> bool {
+        self.projector.has_work()
+    }
+
+    /// Returns the position of the last stream row, which need not be an event.
+    #[must_use]
+    pub fn last_position(&self) -> Position {
+        Position(self.disk.next_position().0 - 1)
+    }
+
     /// Returns the state digest, HLC timestamp and record counts as of the last commit.
     #[must_use]
     pub fn state(&self) -> StateRow {
@@ -304,21 +317,18 @@ impl NodeCore {
         &self.disk.wait
     }
 
-    /// Returns the last stream position, and the height of each log that the stream covers up to that position.
+    /// Returns the end of the stream and the log heights that it covers.
     ///
-    /// A log's height stops at its first pending change, because that change has no stream position yet. Logs with
-    /// sealed entries that this node has not decrypted are omitted.
-    ///
-    /// # Errors
     /// Fails if the store cannot be read.
-    pub fn position_and_heights(&self) -> Result<(Position, BTreeMap<LogId, u64>), ReadError> {
+    pub(crate) fn stream_point(&self) -> Result<StreamPoint, ReadError> {
         let frontier = self.replica.frontier();
-        let mut heights: BTreeMap<LogId, u64> = frontier.0.iter().map(|(log, head)| (*log, head.height)).collect();
-        heights.retain(|log, _| !self.projector.has_closed_entries(log));
+        let all = frontier.0.iter().map(|(log, head)| (*log, head.height));
+        let (closed, mut heights): (BTreeMap<LogId, u64>, BTreeMap<LogId, u64>) =
+            all.partition(|(log, _)| self.projector.has_closed_entries(log));
         for change in pending::all(&self.views().reader.snapshot()?)? {
             heights.entry(change.log).and_modify(|height| *height = change.seq.0.min(*height));
         }
-        Ok((Position(self.disk.next_position().0 - 1), heights))
+        Ok(StreamPoint { position: self.last_position(), heights, closed })
     }
 
     /// Returns whether the store accepts writes.

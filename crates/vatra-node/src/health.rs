@@ -45,6 +45,7 @@ pub(crate) fn diagnose(facts: &Facts) -> Diagnosis {
     roster::check(facts, &mut findings);
     sealing::check(&facts.sealing, &mut findings);
     sinks::check(&facts.subscriptions, &mut findings);
+    sinks::check_site_state(facts, &mut findings);
     if facts.lacks_site_quorum && !facts.is_in_grace_period() {
         let message =
             "this node cannot reach a majority of its site; alerts and streams still work, but claims are rejected";

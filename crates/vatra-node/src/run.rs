@@ -21,6 +21,7 @@ use tokio::task::JoinSet;
 use vatra_api::AuditEvent;
 use vatra_projection::crash_marker::{self};
 use vatra_projection::listing::Listing;
+use vatra_site::Site;
 use vatra_stream::StoreId;
 use vatra_transport::{Identity, Mesh, MeshConfig, MeshEvents, MeshLimits};
 
@@ -28,7 +29,7 @@ use self::logging::{LogControl, LogFormat};
 use crate::audit::AuditWriter;
 use crate::config::NodeConfig;
 use crate::core::NodeCore;
-use crate::core::boot::crash_marker_path;
+use crate::core::boot::{crash_marker_path, fence_path};
 use crate::health::mesh_metrics;
 use crate::health::metrics::Metrics;
 use crate::runtime::address_book::AddressBook;
@@ -42,7 +43,7 @@ use crate::runtime::rate_limit::OriginRate;
 use crate::runtime::scrub::Scrub;
 use crate::runtime::serve_queue::ServeQueue;
 use crate::service::recent::RecentEvents;
-use crate::site::{self, SerialNumbers, SiteHost};
+use crate::site::{SerialNumbers, SiteHost, ledger_file};
 
 use self::api::ApiTask;
 use self::reload::Reloader;
@@ -246,6 +247,8 @@ impl Node {
         let clock = Clock::start();
         let metrics = Arc::new(Metrics::register(registry));
         mesh_metrics::register(registry, mesh.clone());
+        // Opening the core creates the fence, so check for it first.
+        let ledger = ledger_file::load(&config.dir, fence_path(config).exists());
         let (mut core, store_id) = NodeCore::open(config, metrics.clone(), clock.now())?;
         let reader = &core.views().reader.clone();
         let end = reader.last_position()?;
@@ -255,6 +258,7 @@ impl Node {
         let host = SiteHost {
             me: me.clone(),
             listen: config.mesh.listen,
+            dir: config.dir.clone(),
             mailbox: mailbox.clone(),
             trust: trust.clone(),
             links: links.clone(),
@@ -262,7 +266,7 @@ impl Node {
             reader: reader.clone(),
             packer: Mutex::default(),
         };
-        let site = site::start(host, core.incarnation(), reader)?;
+        let site = Arc::new(Site::start(Arc::new(host), me.key, core.incarnation().number, ledger));
         let serials = Arc::new(SerialNumbers::new(site.clone(), me));
         core.set_serial_allocator(serials.clone());
         let shared = Arc::new(DriverHandle {

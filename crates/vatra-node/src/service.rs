@@ -18,6 +18,7 @@ mod publication;
 mod reach;
 pub(crate) mod recent;
 mod roster;
+mod sink_changes;
 mod sinks;
 mod site;
 pub(crate) mod source;
@@ -59,6 +60,7 @@ use crate::runtime::drill::Drills;
 use crate::runtime::driver::{DriverHandle, DriverInput};
 use crate::runtime::mailbox::{Source, Urgency, Weight};
 use crate::site::PortableCursors;
+use crate::site::sink_trust::SinkInspector;
 
 /// Maximum number of local changes in flight, applied separately to imports and to other calls. Further clients wait.
 const OPS_IN_FLIGHT_MAX: usize = 8_192;
@@ -89,25 +91,9 @@ struct Inner {
     cursors: PortableCursors,
     /// The generation in which each named subscription was last opened on this node.
     opened: Mutex<BTreeMap<String, u64>>,
+    sinks: SinkInspector,
     store_id: StoreId,
     bundles: Arc<Bundles>,
-}
-
-impl Inner {
-    /// Returns the active claim on an alert.
-    fn claim_of(&self, alert: RecordId) -> Option<Claim> {
-        self.shared.site.read(|state| state.claim(alert, wall()).cloned()).map(site::api_claim)
-    }
-
-    /// Returns the active claims on alerts within `clearance`.
-    fn claims(&self, clearance: Tlp) -> Vec<ClaimedAlert> {
-        let now = wall();
-        let claims: Vec<_> = self.shared.site.read(|state| state.claims.clone().into_iter().collect());
-        let listing = self.shared.listing.read().unwrap_or_else(PoisonError::into_inner);
-        let is_cleared = |alert: &RecordId| listing.get(*alert).is_some_and(|row| row.summary.tlp <= clearance);
-        let visible = claims.into_iter().filter(|(alert, claim)| claim.until > now && is_cleared(alert));
-        visible.map(|(alert, claim)| ClaimedAlert { alert, claim: site::api_claim(claim) }).collect()
-    }
 }
 
 impl NodeService {
@@ -131,6 +117,7 @@ impl NodeService {
             import_permits: Semaphore::new(OPS_IN_FLIGHT_MAX),
             cursors: PortableCursors::default(),
             opened: Mutex::default(),
+            sinks: SinkInspector::new(&config),
             store_id: node.store_id,
             bundles: Arc::new(Bundles::new(node.shared.clone(), running.clone())),
             config: running,

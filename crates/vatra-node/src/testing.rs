@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use vatra_model::charter::{Charter, CharterEpoch, CharterMember, MemberRole, SignedEpoch};
 use vatra_model::{MemberCode, RootKey, WallMs};
 
-use crate::config::directory::{NodePlan, PeerAddition, add_peers, create_private_dir};
+use crate::config::directory::{NodePlan, PeerAddition, add_peers, create_private_dir, mark_new_member};
 use crate::config::keys::{Key, KeyKind, Purpose};
 use crate::config::{EngineKind, PeerSource};
 
@@ -63,6 +63,7 @@ pub(crate) fn lab(lab: &Path, members: &[&str], first_port: u16, peers: PeerSour
             engine: EngineKind::Redb,
         };
         let certificate = plan.create(&dirs[index], (codes[index], &roots[index]), WallMs(1_764_000_000_000));
+        mark_new_member(&dirs[index]).expect("node directory is writable");
         PeerAddition { certificate: certificate.expect("node is created"), address: plan.mesh.into(), dial: true }
     };
     let nodes: Vec<PeerAddition> = (0..codes.len()).map(node).collect();

@@ -12,8 +12,9 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use vatra_model::draft::DraftError;
+use vatra_model::schema::enums::Tlp;
 use vatra_model::{Position, RecordId, WallMs};
-use vatra_stream::{EncodedEvent, Item, StreamError, Subscription};
+use vatra_stream::{EncodedEvent, EventType, Item, StreamError, Subscription};
 
 use crate::config::{SinkConfig, SinkKind};
 use crate::connect::Endpoint;
@@ -30,6 +31,8 @@ pub const DEAD_LETTERS_MAX: usize = 25;
 const REJECTIONS_MAX: u32 = 4;
 /// Interval between redelivery attempts for dead letters.
 const REDELIVERY_INTERVAL: Duration = Duration::from_secs(300);
+/// Interval between redelivery attempts for dead letters that withdraw a record.
+const WITHDRAWAL_INTERVAL: Duration = Duration::from_secs(10);
 /// Timeout of one delivery attempt.
 const SEND_TIMEOUT: Duration = Duration::from_secs(20);
 /// Initial backoff delay. It doubles after each failure.
@@ -46,6 +49,9 @@ pub struct Failure {
     pub since: WallMs,
     /// Reason for the most recent failure.
     pub reason: String,
+    /// For a dead letter that withdraws a record, such as a cancellation or an erasure, the type of that event.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub withdrawal: Option<String>,
 }
 
 /// The error state of a sink.
@@ -69,7 +75,7 @@ impl Report {
             .take(REASON_CHARS_MAX)
             .collect();
         let since = self.failing.as_ref().map_or_else(now, |failure| failure.since);
-        self.failing.replace(Failure { since, reason }).is_none()
+        self.failing.replace(Failure { since, reason, withdrawal: None }).is_none()
     }
 }
 
@@ -87,7 +93,7 @@ pub struct Progress {
 /// The reason why a sink stopped delivering.
 #[derive(Debug)]
 pub enum SinkStopReason {
-    /// The subscription was closed because the node is stopping.
+    /// The subscription was closed because the node is stopping, or the sink may no longer deliver.
     Closed,
     /// The receiver responded with HTTP 410 Gone.
     Gone,
@@ -113,6 +119,8 @@ pub struct Sink {
     transport: Transport,
     whole: bool,
     node: String,
+    on_sent: Box<dyn Fn(RecordId, Tlp) + Send + Sync>,
+    is_permitted: Box<dyn Fn() -> bool + Send + Sync>,
 }
 
 impl Sink {
@@ -128,7 +136,27 @@ impl Sink {
             SinkKind::Nats => Transport::Nats(Box::new(Nats::new(config, endpoint)?)),
             SinkKind::Email => Transport::Email(Box::new(Email::new(config, &endpoint.url)?)),
         };
-        Ok(Sink { transport, whole: config.whole, node: node.to_owned() })
+        Ok(Sink {
+            transport,
+            whole: config.whole,
+            node: node.to_owned(),
+            on_sent: Box::new(|_, _| ()),
+            is_permitted: Box::new(|| true),
+        })
+    }
+
+    /// Sets a condition that is checked before every attempt to send. Once it is false, the sink stops with
+    /// [`SinkStopReason::Closed`].
+    #[must_use]
+    pub fn only_while(self, is_permitted: impl Fn() -> bool + Send + Sync + 'static) -> Sink {
+        Sink { is_permitted: Box::new(is_permitted), ..self }
+    }
+
+    /// Sets a function to call with each record and its label before the first attempt to send an event about it. A
+    /// receiver may have read an event even if it rejects it or does not respond.
+    #[must_use]
+    pub fn on_sent(self, on_sent: impl Fn(RecordId, Tlp) + Send + Sync + 'static) -> Sink {
+        Sink { on_sent: Box::new(on_sent), ..self }
     }
 
     /// Delivers the dead letters in `progress`, then the events of `subscription`, and keeps `progress` up to date.
@@ -144,26 +172,19 @@ impl Sink {
         progress: &watch::Sender<Progress>,
     ) -> Result<Infallible, SinkStopReason> {
         let mut subscription = subscription.flash_first().without_lag_timeout();
-        let mut redeliver_at = Instant::now();
+        let (mut redeliver_at, mut withdraw_at) = (Instant::now(), Instant::now());
         loop {
-            if redeliver_at <= Instant::now() {
-                let dead = Vec::from_iter(progress.borrow().report.dead_letters.keys().copied());
-                for record in dead {
-                    match subscription.redeliver(record).await? {
-                        None if subscription.is_removed(record) => {
-                            progress.send_modify(|progress| drop(progress.report.dead_letters.remove(&record)))
-                        }
-                        event => {
-                            self.send(
-                                event.and_then(|event| self.message(&event)).into_iter().collect(),
-                                &subscription,
-                                progress,
-                            )
-                            .await?
-                        }
-                    }
+            if redeliver_at.min(withdraw_at) <= Instant::now() {
+                let is_all_due = redeliver_at <= Instant::now();
+                let mut dead = progress.borrow().report.dead_letters.clone();
+                dead.retain(|_, failure| is_all_due || failure.withdrawal.is_some());
+                for (record, failure) in dead {
+                    self.redeliver(record, &failure, &subscription, progress).await?;
                 }
-                redeliver_at = Instant::now() + REDELIVERY_INTERVAL;
+                withdraw_at = Instant::now() + WITHDRAWAL_INTERVAL;
+                if is_all_due {
+                    redeliver_at = Instant::now() + REDELIVERY_INTERVAL;
+                }
             }
             let mut items = vec![subscription.next().await?.ok_or(SinkStopReason::Closed)?];
             // Syslog opens one connection per batch, so add all events that are ready. The subscription buffers a
@@ -181,6 +202,37 @@ impl Sink {
             self.send(batch, &subscription, progress).await?;
             progress.send_modify(|progress| progress.position = subscription.position());
         }
+    }
+
+    /// Sends the current state of a dead letter's record.
+    async fn redeliver(
+        &mut self,
+        record: RecordId,
+        failure: &Failure,
+        subscription: &Subscription,
+        progress: &watch::Sender<Progress>,
+    ) -> Result<(), SinkStopReason> {
+        let message = match (subscription.redeliver(record).await?, &failure.withdrawal) {
+            (Some(event), _) => self.message(&event),
+            (None, _) if !subscription.is_removed(record) => None,
+            (None, None) => {
+                progress.send_modify(|progress| drop(progress.report.dead_letters.remove(&record)));
+                None
+            }
+            // The store has no event left for an erased record, so build one. A cancelled record is not reported as
+            // erased: after a failover, this node may simply not have received it yet.
+            (None, Some(kind)) if kind.ends_with(".cancelled") => None,
+            (None, Some(kind)) => {
+                let notice = subscription.erasure_notice(record, kind.contains("contact."), failure.since);
+                self.message(&notice).map(|mut message| {
+                    if kind.starts_with("exercise.") {
+                        message.envelope.event["type"] = EventType::in_exercise(message.attribute("type")).into();
+                    }
+                    message
+                })
+            }
+        };
+        self.send(message.into_iter().collect(), subscription, progress).await
     }
 
     fn message(&self, event: &Arc<EncodedEvent>) -> Option<Message> {
@@ -211,6 +263,14 @@ impl Sink {
             // The record can be erased during the backoff, so check before every attempt.
             batch.retain(|message| !subscription.is_withdrawn(&message.encoded));
             let Some(first) = batch.first() else { break };
+            if !(self.is_permitted)() {
+                return Err(SinkStopReason::Closed);
+            }
+            for message in batch.iter().filter(|_| backoff == BACKOFF_MIN) {
+                if let Some(tlp) = message.field("tlp").and_then(|tlp| tlp.parse().ok()) {
+                    (self.on_sent)(message.record, tlp);
+                }
+            }
             let sent = async {
                 match &mut self.transport {
                     Transport::Webhook(webhook) => webhook.send(first).await,
@@ -241,7 +301,10 @@ impl Sink {
                     rejections >= REJECTIONS_MAX && dead.len() < DEAD_LETTERS_MAX
                 };
                 if let Some(failure) = report.failing.take_if(|_| is_dead_letter) {
-                    dead.entry(first.record).or_insert(failure);
+                    let letter = dead.entry(first.record).or_insert(failure);
+                    if first.is_withdrawal() {
+                        letter.withdrawal = Some(first.kind().to_owned());
+                    }
                 }
             });
             if is_dead_letter {

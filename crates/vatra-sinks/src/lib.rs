@@ -3,7 +3,7 @@
 //! A sink has no queue of its own; it reads events from the store through a subscription. It retries each event with
 //! exponential backoff until the receiver accepts it, so delivery is at least once and in order for each record. A
 //! record that the receiver repeatedly rejects becomes a dead letter, which is retried periodically without blocking
-//! other records.
+//! other records. A dead letter that withdraws a record is kept until the receiver accepts it.
 //!
 //! This crate does not decide which node delivers or where the cursor is saved. That is the caller's responsibility.
 //!
@@ -38,6 +38,7 @@
 //! # Ok::<(), serde_json::Error>(())
 //! ```
 
+mod allowlist;
 mod config;
 mod connect;
 mod delivery;
@@ -47,5 +48,6 @@ mod nats;
 mod syslog;
 mod webhook;
 
+pub use allowlist::{Destination, ParseDestinationError};
 pub use config::{SinkConfig, SinkKind};
 pub use delivery::{DEAD_LETTERS_MAX, Failure, Progress, Report, Sink, SinkStopReason};

@@ -14,7 +14,7 @@ const THIN_FIELDS: [&str; 10] =
 pub(crate) struct Message {
     pub(crate) record: RecordId,
     pub(crate) encoded: Arc<EncodedEvent>,
-    envelope: Envelope,
+    pub(crate) envelope: Envelope,
     /// Whether a person should be notified, because the record is new, has become more severe, or has ended.
     pub(crate) is_notable: bool,
 }
@@ -70,6 +70,12 @@ impl Envelope {
     /// Returns the event type without the `vatra.` prefix, such as `alert.created`.
     pub(crate) fn kind(&self) -> &str {
         self.attribute("type").trim_start_matches("vatra.")
+    }
+
+    /// Returns whether the event tells the receiver to stop using the record, because the record was cancelled, removed
+    /// or erased, or is no longer meant for this sink.
+    pub(crate) fn is_withdrawal(&self) -> bool {
+        matches!(self.kind().rsplit('.').next(), Some("cancelled" | "removed" | "retracted" | "left"))
     }
 
     pub(crate) fn is_exercise(&self) -> bool {

@@ -13,7 +13,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use crate::connect::Endpoint;
 use crate::message::{Envelope, SendError};
 
-const PORT: u16 = 6514;
+pub(crate) const PORT: u16 = 6514;
 /// The `local0` facility.
 const FACILITY: u8 = 16;
 

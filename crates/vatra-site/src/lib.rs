@@ -9,7 +9,9 @@
 //!
 //! - [`Site`] is a node's handle to the group. It bootstraps or joins the group and maintains its membership.
 //! - [`Host`] is the interface through which the node provides links, storage and a clock.
-//! - [`SiteState`] is the replicated state. Applying a [`Command`] to it yields an [`Outcome`].
+//! - [`SiteState`] is the replicated state. Applying a [`Command`] to it yields an [`Outcome`]. Each node also keeps
+//!   the newest version of every item in a ledger outside its store, so that no restore can undo a change.
+//! - [`Deliverer`] is the node that delivers a sink. It is selected without a quorum.
 //!
 //! # Call sequence
 //!
@@ -31,6 +33,8 @@
 //! assert_eq!(state.apply(lease), Outcome::Serials { first: 17 });
 //! ```
 
+mod election;
+mod ledger;
 mod log_store;
 mod messages;
 mod network;
@@ -43,9 +47,12 @@ mod voters;
 #[cfg(test)]
 mod tests;
 
+pub use self::election::Deliverer;
+pub use self::ledger::SavedLedger;
 pub use self::log_store::{Row, RowChange};
-pub use self::site::{GroupStatus, Host, NoMajority, Sibling, Site, StoreHistory};
+pub use self::site::{GroupStatus, Host, NoMajority, Sibling, Site};
 pub use self::state::{
-    CLAIM_MS, CLAIMS_MAX, CURSOR_BYTES_MAX, Claim, Command, NAME_BYTES_MAX, Outcome, REPORT_BYTES_MAX,
-    SETTINGS_BYTES_MAX, SUBSCRIPTIONS_MAX, SiteState, StreamPosition, Subscription, SubscriptionChange,
+    CLAIM_MS, CLAIMS_MAX, CLIENT_SUBSCRIPTIONS_MAX, CURSOR_BYTES_MAX, Claim, Command, NAME_BYTES_MAX, Outcome,
+    REPORT_BYTES_MAX, SETTINGS_BYTES_MAX, SUBSCRIPTIONS_MAX, SUBSCRIPTIONS_PER_CLIENT_MAX, SiteState, StreamPosition,
+    Subscription, TimeBounds, Version,
 };

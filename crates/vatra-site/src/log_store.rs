@@ -54,11 +54,6 @@ pub(crate) struct PersistentState {
 }
 
 impl PersistentState {
-    /// Returns the ID of the last log entry.
-    pub(crate) fn last(&self) -> Option<LogId> {
-        self.entries.last_key_value().map(|(_, entry)| entry.log_id)
-    }
-
     pub(crate) fn read(rows: Vec<Row>) -> Result<PersistentState, DecodeError> {
         let mut stored = PersistentState::default();
         for (key, value) in rows {

@@ -12,7 +12,8 @@ use openraft::raft::{
 use serde::{Deserialize, Serialize};
 use vatra_model::{NodeKey, WallMs};
 
-use crate::state::{Command, Outcome};
+use crate::election::Offers;
+use crate::state::{Command, Outcome, SiteState};
 
 /// A Raft node. Its address is the node key.
 pub(crate) type Node = openraft::BasicNode;
@@ -56,16 +57,20 @@ pub(crate) enum Request {
     Vote { to: u64, request: VoteRequest<u64> },
     /// Raft `InstallSnapshot` (one chunk) for the member with ID `to`.
     Install { to: u64, request: InstallSnapshotRequest<Types> },
+    /// Returns the receiver's offers to deliver the sinks with these names.
+    Offers(Vec<String>),
 }
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Response {
     Status(MemberStatus),
     Joined,
-    Done(Outcome),
+    /// The outcome of a command, and the state that it affected.
+    Done(Outcome, Box<SiteState>),
     Append(AppendEntriesResponse<u64>),
     Vote(VoteResponse<u64>),
     Install(Result<InstallSnapshotResponse<u64>, InstallSnapshotError>),
+    Offers(Offers),
 }
 
 /// A node's Raft ID and group membership.
@@ -75,6 +80,8 @@ pub(crate) struct MemberStatus {
     pub(crate) id: u64,
     /// The group that the node belongs to, if any.
     pub(crate) group: Option<Group>,
+    /// The counters in the node's ledger, so that the founder of a group continues from the highest serial number.
+    pub(crate) counters: Box<SiteState>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

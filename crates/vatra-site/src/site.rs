@@ -7,15 +7,16 @@ use std::time::Duration;
 use openraft::Raft;
 use thiserror::Error;
 use tokio::sync::{Semaphore, oneshot, watch};
-use tokio::task::JoinHandle;
+use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use vatra_model::{Incarnation, NodeKey, WallMs, codec};
 
-use crate::Subscription;
-use crate::log_store::{Row, RowChange};
+use crate::election::{self, Deliverer, Election};
+use crate::ledger::{self, Ledger, SavedLedger};
+use crate::log_store::{PersistentState, Row, RowChange};
 use crate::messages::{Group, MemberStatus, Node, Packet, Request, Response, Types};
 use crate::network::RpcClient;
-use crate::state::{Command, Outcome, SiteState};
+use crate::state::{Command, Outcome, Scope, SiteState, Subscription, Version};
 use crate::state_machine::AppliedState;
 use crate::supervisor::Supervisor;
 
@@ -23,6 +24,8 @@ use crate::supervisor::Supervisor;
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for one attempt to forward a command to the leader, which may have just failed.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(600);
+/// Maximum time to wait for the ledger to be saved after a command has been committed.
+const SAVE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Delay between attempts to commit a command.
 const RETRY: Duration = Duration::from_millis(20);
 /// Maximum number of requests from other nodes that are handled concurrently. Further ones are dropped, and their
@@ -68,18 +71,16 @@ pub trait Host: Send + Sync + 'static {
     /// description of the failure.
     fn write(&self, rows: Vec<RowChange>, done: oneshot::Sender<Result<(), String>>);
 
+    /// Durably replaces the node's ledger with `bytes`. May block. The ledger must be kept outside the store, so that
+    /// restoring the store does not roll it back.
+    ///
+    /// # Errors
+    ///
+    /// Returns a description of the failure.
+    fn save_ledger(&self, bytes: &[u8]) -> Result<(), String>;
+
     /// Returns the node's wall-clock time.
     fn now(&self) -> WallMs;
-}
-
-/// The history of the node's store, as far as it affects the site's group.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct StoreHistory {
-    /// The store's current incarnation. If it has changed, the node rejoins its group as a new member.
-    pub incarnation: Incarnation,
-    /// A year and the serial number below which earlier incarnations may have allocated serials in that year. `None` in
-    /// the store's first incarnation.
-    pub serials_from: Option<(u16, u64)>,
 }
 
 /// The error returned when a command is not committed in time, because no majority of the site's voters is reachable.
@@ -127,6 +128,8 @@ pub(crate) struct Shared {
     pub(crate) me: NodeKey,
     pub(crate) rpc: Arc<RpcClient>,
     pub(crate) applied: Arc<AppliedState>,
+    pub(crate) ledger: Arc<Ledger>,
+    pub(crate) election: Election,
     member: Mutex<Option<Member>>,
     request_slots: Arc<Semaphore>,
 }
@@ -140,11 +143,26 @@ impl Shared {
         *self.member.lock().unwrap_or_else(PoisonError::into_inner) = member;
     }
 
+    /// Returns the members of the group, each with whether it is a voter.
+    pub(crate) fn members(&self) -> Vec<(NodeKey, bool)> {
+        let Some(member) = self.member() else { return Vec::new() };
+        let metrics = member.raft.metrics();
+        let metrics = metrics.borrow();
+        let members = metrics.membership_config.membership();
+        let voters: Vec<u64> = members.voter_ids().collect();
+        members.nodes().filter_map(|(id, node)| Some((key_of(node)?, voters.contains(id)))).collect()
+    }
+
     /// Returns this node's Raft ID and group, for a sibling's survey.
     pub(crate) fn member_status(&self, member: &Member) -> MemberStatus {
         let leader = member.leader().map(|(_, key)| key);
         let founded = self.applied.read(|state| state.founded);
-        MemberStatus { id: member.id, group: founded.map(|founded| Group { founded, leader }) }
+        let counters = self.ledger.read(|state| state.excerpt(&Scope::Counters));
+        MemberStatus {
+            id: member.id,
+            group: founded.map(|founded| Group { founded, leader }),
+            counters: Box::new(counters),
+        }
     }
 
     /// Commits `command` if this node is the leader of a fully bootstrapped group.
@@ -162,7 +180,11 @@ impl Shared {
             return self.commit_as_leader(&member, command.clone()).await;
         }
         match self.rpc.call(node, Request::Propose(command.clone()), ATTEMPT_TIMEOUT).await? {
-            Response::Done(outcome) => Some(outcome),
+            Response::Done(outcome, affected) => {
+                // The caller must be able to read its own write before this node has applied the log entry.
+                self.ledger.merge(&affected);
+                Some(outcome)
+            }
             _ => None,
         }
     }
@@ -178,7 +200,13 @@ impl Shared {
                 timeout(COMMIT_TIMEOUT, added).await.ok()?.ok()?;
                 Response::Joined
             }
-            Request::Propose(command) => Response::Done(self.commit_as_leader(&member, command).await?),
+            Request::Propose(command) => {
+                // The proposer of a merge has the merged state already.
+                let scope = Some(command.scope()).filter(|scope| *scope != Scope::All).unwrap_or(Scope::Counters);
+                let outcome = self.commit_as_leader(&member, command).await?;
+                Response::Done(outcome, Box::new(self.applied.read(|state| state.excerpt(&scope))))
+            }
+            Request::Offers(names) => Response::Offers(self.election.offers(self, names)),
             // Raft messages for an earlier ID of this node are ignored, because that member's votes and log are gone.
             Request::Append { to, request } if to == member.id => {
                 Response::Append(raft.append_entries(request).await.ok()?)
@@ -196,27 +224,39 @@ impl Shared {
 /// A node's handle to its site's Raft group. A background task bootstraps or joins the group automatically.
 pub struct Site {
     shared: Arc<Shared>,
-    supervisor: Mutex<Option<JoinHandle<()>>>,
+    tasks: Mutex<JoinSet<()>>,
 }
 
 impl Site {
-    /// Resumes from the rows that `host` has stored, and starts the background task.
+    /// Resumes from the rows that `host` has stored and from the `saved` ledger, and starts the background tasks.
+    ///
+    /// `incarnation` is the store's current incarnation. If it has changed, the node rejoins its group as a new member.
     ///
     /// # Panics
     ///
     /// Panics if called outside a tokio runtime.
     #[must_use]
-    pub fn start(host: Arc<dyn Host>, me: NodeKey, history: StoreHistory) -> Site {
+    pub fn start(host: Arc<dyn Host>, me: NodeKey, incarnation: Incarnation, saved: SavedLedger) -> Site {
+        // The supervisor reads the rows again and reports any failure.
+        let stored = host.rows().ok().and_then(|rows| PersistentState::read(rows).ok()).unwrap_or_default();
+        let is_current = stored.identity.is_some_and(|identity| identity.incarnation == incarnation);
+        let ledger = Arc::<Ledger>::default();
+        ledger.merge(&ledger::initial_state(saved, stored.state().unwrap_or_default(), is_current, host.now()));
         let shared = Arc::new(Shared {
             rpc: Arc::new(RpcClient::new(host.clone())),
-            host,
+            host: host.clone(),
             me,
-            applied: Arc::default(),
+            applied: Arc::new(AppliedState::new(ledger.clone())),
+            ledger: ledger.clone(),
+            election: Election::default(),
             member: Mutex::default(),
             request_slots: Arc::new(Semaphore::new(REQUESTS_MAX)),
         });
-        let supervisor = tokio::spawn(Supervisor::new(shared.clone(), history).run());
-        Site { shared, supervisor: Mutex::new(Some(supervisor)) }
+        let mut tasks = JoinSet::new();
+        tasks.spawn(ledger.keep_saved(host));
+        tasks.spawn(Supervisor::new(shared.clone(), incarnation).run());
+        tasks.spawn(election::poll_siblings(shared.clone()));
+        Site { shared, tasks: Mutex::new(tasks) }
     }
 
     /// Handles a message from a sibling. Must be called within a tokio runtime.
@@ -248,7 +288,12 @@ impl Site {
     ///
     /// Returns [`NoMajority`] if the command is not committed within two seconds.
     pub async fn write(&self, command: Command) -> Result<Outcome, NoMajority> {
-        Site::commit(&self.shared, &command).await
+        let outcome = Site::commit(&self.shared, &command).await?;
+        if matches!(command, Command::Put { .. } | Command::Remove { .. } | Command::Release { .. }) {
+            // Once the caller has been told, no restore may undo the change. After a timeout, the save continues.
+            let _ = timeout(SAVE_TIMEOUT, self.shared.ledger.flushed()).await;
+        }
+        Ok(outcome)
     }
 
     pub(crate) async fn commit(shared: &Shared, command: &Command) -> Result<Outcome, NoMajority> {
@@ -263,28 +308,45 @@ impl Site {
         timeout(COMMIT_TIMEOUT, committed).await.map_err(|_| NoMajority)
     }
 
-    /// Reads the state applied on this node, which may lag behind the leader's.
+    /// Reads the newest state that this node has seen, which may lag behind the leader's. Needs no quorum.
     pub fn read<T>(&self, read: impl FnOnce(&SiteState) -> T) -> T {
-        self.shared.applied.read(read)
+        self.shared.ledger.read(read)
     }
 
-    /// Returns a counter that increases whenever the claims may have changed.
+    /// Returns the identity of the Raft group that this node belongs to, once that group is fully bootstrapped.
+    #[must_use]
+    pub fn group(&self) -> Option<(WallMs, u64)> {
+        self.shared.applied.read(|state| state.founded)
+    }
+
+    /// Applies an automatic change to a subscription. `revised` must have a [revised](Version::revised) version.
+    ///
+    /// Needs no quorum: the change takes effect on this node at once, and is proposed to the group in the background.
+    pub fn revise(&self, name: String, revised: Subscription) {
+        let mut fragment = SiteState::default();
+        fragment.subscriptions.insert(name, revised);
+        self.shared.ledger.merge(&fragment);
+    }
+
+    /// Records that the site has issued no serial number at or above `next_serials`, and the time since which its state
+    /// is complete. Needs no quorum.
+    pub fn confirm_serials(&self, next_serials: BTreeMap<u16, u64>, complete_since: WallMs) {
+        let mut fragment = SiteState::of_new_member();
+        (fragment.next_serials, fragment.complete_since) = (next_serials, Some(complete_since));
+        self.shared.ledger.merge(&fragment);
+    }
+
+    /// Returns a counter that increases whenever the claims have changed.
     #[must_use]
     pub fn claim_changes(&self) -> watch::Receiver<u64> {
-        self.shared.applied.claims.subscribe()
+        self.shared.ledger.claims.subscribe()
     }
 
     /// Returns the members, leader and quorum status of the group.
     #[must_use]
     pub fn status(&self) -> GroupStatus {
         let Some(member) = self.shared.member() else { return GroupStatus::default() };
-        let members: Vec<(NodeKey, bool)> = {
-            let metrics = member.raft.metrics();
-            let metrics = metrics.borrow();
-            let members = metrics.membership_config.membership();
-            let voters: Vec<u64> = members.voter_ids().collect();
-            members.nodes().filter_map(|(id, node)| Some((key_of(node)?, voters.contains(id)))).collect()
-        };
+        let members = self.shared.members();
         let siblings = self.shared.host.siblings();
         let is_linked = |key: NodeKey| key == self.shared.me || siblings.contains(&Sibling { key, is_linked: true });
         let voters = members.iter().filter(|(_, votes)| *votes);
@@ -292,23 +354,26 @@ impl Site {
         GroupStatus { members, leader: member.leader().map(|(_, key)| key).filter(|_| has_quorum), has_quorum }
     }
 
-    /// Reads the subscriptions. After starting without a quorum, a node uses those recovered from its own log.
-    pub fn subscriptions<T>(&self, read: impl FnOnce(&BTreeMap<String, Subscription>) -> T) -> T {
-        match &*self.shared.applied.recovered.read().unwrap_or_else(PoisonError::into_inner) {
-            Some((_, recovered)) => read(recovered),
-            None => self.read(|state| read(&state.subscriptions)),
-        }
-    }
-
-    /// Returns a receiver that is notified when a subscription is added, removed or given a new generation.
+    /// Returns a receiver that is notified when a subscription is added, removed or given a new version.
     pub fn subscription_changes(&self) -> watch::Receiver<()> {
-        self.shared.applied.subscriptions.subscribe()
+        self.shared.ledger.subscriptions.subscribe()
     }
 
-    /// Returns whether this node has a smaller key than all linked siblings. This selects one node to act while there
-    /// is no leader.
-    pub fn has_smallest_linked_key(&self) -> bool {
-        self.shared.host.siblings().iter().all(|sibling| !sibling.is_linked || self.shared.me < sibling.key)
+    /// Offers to deliver sinks: for each name, the version that this node has evaluated and its rank. A node with rank 0
+    /// cannot deliver the sink. Among the others, one with the highest rank is selected.
+    pub fn offer(&self, ranks: BTreeMap<String, (Version, u8)>) {
+        self.shared.election.set_ranks(ranks);
+    }
+
+    /// Returns the node that delivers the sink `name`, according to the latest offers.
+    #[must_use]
+    pub fn deliverer(&self, name: &str) -> Deliverer {
+        self.shared.election.deliverer(self.shared.me, name)
+    }
+
+    /// Returns a receiver that is notified when the siblings have been polled for their offers.
+    pub fn offer_changes(&self) -> watch::Receiver<()> {
+        self.shared.election.polled.subscribe()
     }
 
     /// Returns whether this is the only node of its site.
@@ -316,14 +381,12 @@ impl Site {
         self.shared.host.siblings().is_empty() && !self.shared.host.may_have_more_siblings()
     }
 
-    /// Stops the background task and the Raft instance. The stored state is kept.
+    /// Saves the ledger, and stops the background tasks and the Raft instance. The stored state is kept.
     pub async fn stop(&self) {
-        let supervisor = self.supervisor.lock().unwrap_or_else(PoisonError::into_inner).take();
-        if let Some(supervisor) = supervisor {
-            supervisor.abort();
-            // The task was aborted, so a cancellation error is expected.
-            let _ = supervisor.await;
-        }
+        self.shared.ledger.save_progress();
+        let _ = timeout(SAVE_TIMEOUT, self.shared.ledger.flushed()).await;
+        let mut tasks = std::mem::take(&mut *self.tasks.lock().unwrap_or_else(PoisonError::into_inner));
+        tasks.shutdown().await;
         if let Some(member) = self.shared.member() {
             self.shared.set_member(None);
             // A task that panicked has already logged the panic.

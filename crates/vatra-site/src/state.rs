@@ -3,10 +3,16 @@
 //! These types are encoded with bincode in Raft messages, log entries and snapshots, so the order of variants and
 //! fields must not change.
 
+mod merge;
+#[cfg(test)]
+mod tests;
+
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use vatra_model::{RecordId, WallMs};
+
+pub(crate) use self::merge::{Changes, Scope};
 
 /// Duration of a claim unless it is renewed, in milliseconds: one 12-hour shift.
 pub const CLAIM_MS: u64 = 12 * 3_600_000;
@@ -14,10 +20,16 @@ pub const CLAIM_MS: u64 = 12 * 3_600_000;
 pub const CLAIMS_MAX: usize = 3_000;
 /// Maximum number of named subscriptions, including sinks.
 pub const SUBSCRIPTIONS_MAX: usize = 100;
-/// Maximum size of a subscription's settings, in bytes.
-pub const SETTINGS_BYTES_MAX: usize = 6 * 1024;
+/// Maximum number of subscriptions that clients create for themselves. The rest are reserved for administrators.
+pub const CLIENT_SUBSCRIPTIONS_MAX: usize = 60;
+/// Maximum number of subscriptions that one client creates for itself.
+pub const SUBSCRIPTIONS_PER_CLIENT_MAX: usize = 10;
+/// Maximum number of removed subscriptions that are remembered by name.
+const REMOVED_MAX: usize = 500;
+/// Maximum combined size of a subscription's settings and secret, in bytes.
+pub const SETTINGS_BYTES_MAX: usize = 7 * 1024;
 /// Maximum size of the report that a sink stores with its position, in bytes.
-pub const REPORT_BYTES_MAX: usize = 5 * 1024;
+pub const REPORT_BYTES_MAX: usize = 6 * 1024;
 /// Maximum length of the name of a claimant, node or subscription, in bytes.
 pub const NAME_BYTES_MAX: usize = 64;
 /// Maximum size of each of the two cursors in a [`StreamPosition`], in bytes.
@@ -36,41 +48,86 @@ pub struct Claim {
     pub until: WallMs,
     /// A fencing token. It increases with every new claim in the site, so that stale claims can be detected.
     pub token: u64,
+    /// Whether the claim was released. It is kept as a tombstone, so that an old copy of the state cannot revive it.
+    pub is_released: bool,
+}
+
+impl Claim {
+    /// Returns whether the claim is neither released nor expired at `now`.
+    #[must_use]
+    pub fn is_active(&self, now: WallMs) -> bool {
+        !self.is_released && self.until > now
+    }
+}
+
+/// Bounds on the current time, which allow for one wrong clock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TimeBounds {
+    /// Lower bound. Another person's claim is replaced only if it has expired by this time.
+    pub earliest: WallMs,
+    /// Upper bound. A new claim lasts for [`CLAIM_MS`] from this time.
+    pub latest: WallMs,
+}
+
+/// The version of a subscription. Versions are comparable across Raft groups and restores.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Version {
+    /// Hybrid logical timestamp of the last change that a client requested. Delivery restarts on a new generation, and
+    /// acknowledgements for other generations are ignored.
+    pub generation: u64,
+    /// Number of automatic changes in this generation. They can never override a client's change or a removal.
+    pub revision: u32,
+}
+
+impl Version {
+    /// Returns the version for a client's change at `now`, given the last known `generation` of the name.
+    #[must_use]
+    pub fn after(generation: u64, now: WallMs) -> Version {
+        Version { generation: generation.saturating_add(1).max(now.0), revision: 0 }
+    }
+
+    /// Returns the version for an automatic change to this one.
+    #[must_use]
+    pub fn revised(self) -> Version {
+        Version { revision: self.revision.saturating_add(1), ..self }
+    }
 }
 
 /// A named, durable subscription to the event stream.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Subscription {
-    /// The filter and destination of the subscription. Opaque to this crate.
+    /// The version of `settings`, `secret`, `tag` and `paused`.
+    pub version: Version,
+    /// The filter and consumer of the subscription. Opaque to this crate.
     pub settings: String,
+    /// The encrypted configuration of a sink, or empty if a client consumes the subscription.
+    pub secret: Vec<u8>,
+    /// An authentication tag. Opaque to this crate.
+    pub tag: Vec<u8>,
     /// The reason why delivery is paused, if it is.
     pub paused: Option<String>,
-    /// A version that increases with every change. Delivery restarts on a new generation, and acknowledgements for
-    /// older ones are ignored.
-    pub generation: u64,
+    /// The client that created the subscription for itself and whose quota it uses, if any.
+    pub client: Option<String>,
+    /// Whether the subscription is known only from an old copy of the state, and may have been removed since.
+    pub is_unconfirmed: bool,
+    /// Number of acknowledgements in this generation. It orders `place` and `report`.
+    pub acknowledgements: u64,
     /// The position that the subscription has reached.
     pub place: StreamPosition,
     /// The sink's latest report of its failures. Opaque to this crate.
     pub report: String,
 }
 
-/// A modification of a subscription.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum SubscriptionChange {
-    /// Replaces the settings and keeps the position.
-    Settings(String),
-    /// Pauses delivery with a reason, or resumes it if `None`.
-    Paused(Option<String>),
-    /// Moves the subscription to another position.
-    Place(StreamPosition),
-    /// Clears the failure report.
-    ClearReport,
-    /// Deletes the subscription.
-    Remove,
+impl Subscription {
+    /// Returns whether a node delivers this subscription, rather than a client consuming it.
+    #[must_use]
+    pub fn is_sink(&self) -> bool {
+        !self.secret.is_empty()
+    }
 }
 
 /// The position of a subscription in the event stream. Both cursors are opaque to this crate.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct StreamPosition {
     /// A cursor that is valid only on the node from which the subscriber last read.
     pub cursor: String,
@@ -99,18 +156,22 @@ pub enum Command {
         alert: RecordId,
         by: String,
         node: String,
-        at: WallMs,
+        at: TimeBounds,
         /// The token of another claimant's claim that this one may replace.
         takes_over: Option<u64>,
     },
     /// Releases the claim on an alert, if its token still matches.
     Release { alert: RecordId, token: u64 },
-    /// Adds a subscription, unless one with this name exists.
-    Subscribe { name: String, new: Box<Subscription> },
+    /// Adds or replaces a subscription, unless its name has a generation after `based_on` (compare-and-swap).
+    Put { name: String, based_on: u64, new: Box<Subscription> },
+    /// Removes a subscription as of `generation`, unless its name has a generation after `based_on`.
+    Remove { name: String, based_on: u64, generation: u64 },
     /// Records that a subscriber has processed all events up to a position. Ignored if `generation` is stale.
     Acknowledge { name: String, generation: u64, place: StreamPosition, report: String },
-    /// Modifies or removes a subscription.
-    Change { name: String, change: SubscriptionChange },
+    /// Changes nothing. Once it is committed, the proposing node has the current version of the subscription `name`.
+    Read { name: String },
+    /// Merges state from an earlier group or from a node's own copy. The newer version of each item wins.
+    Merge(Box<SiteState>),
 }
 
 /// The result of applying a [`Command`].
@@ -125,34 +186,53 @@ pub enum Outcome {
     Claimed(Claim),
     /// The alert is held by another claimant.
     Held(Claim),
-    /// The subscription after the command, or its last state if it was removed.
-    Subscription(Box<Subscription>),
-    /// The claim or subscription does not exist, or the token or generation is stale.
-    Unknown,
+    /// The claim or subscription does not exist, or has changed since the command was created.
+    Stale,
     /// The maximum number of claims or subscriptions has been reached.
     Full { limit: usize },
 }
 
-/// The state that the nodes of a site replicate with Raft.
+/// The state that the nodes of a site replicate with Raft. It is also a state-based CRDT, so that copies of
+/// different ages can be merged.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SiteState {
     /// The group's bootstrap time and the bootstrapping node's Raft ID, or `None` until they are committed.
-    pub founded: Option<(WallMs, u64)>,
+    pub(crate) founded: Option<(WallMs, u64)>,
     /// The next unallocated serial number of each year.
     pub next_serials: BTreeMap<u16, u64>,
-    /// The claims by alert, possibly including expired ones.
+    /// Whether `next_serials` is known to be above every serial number that the site has issued.
+    pub knows_serials: bool,
+    /// The time since which no state has been lost: 0 if none ever was, or `None` if that is not known yet.
+    pub complete_since: Option<WallMs>,
+    /// The claims by alert, possibly including released and expired ones.
     pub claims: BTreeMap<RecordId, Claim>,
     /// The subscriptions by name.
     pub subscriptions: BTreeMap<String, Subscription>,
-    last_generation: u64,
+    /// Tombstones: the generation at which each name was removed.
+    removed: BTreeMap<String, u64>,
+    /// The highest generation among the tombstones that were evicted.
+    evicted_to: u64,
     last_token: u64,
 }
 
 impl SiteState {
-    /// Returns the claim on `alert`, unless there is none or it has expired at `now`.
+    /// Returns the claim on `alert`, if one is active at `now`.
     #[must_use]
     pub fn claim(&self, alert: RecordId, now: WallMs) -> Option<&Claim> {
-        self.claims.get(&alert).filter(|claim| claim.until > now)
+        self.claims.get(&alert).filter(|claim| claim.is_active(now))
+    }
+
+    /// Returns the version of the subscription `name` or of its tombstone, or the lowest version if it is unknown.
+    #[must_use]
+    pub fn version(&self, name: &str) -> Version {
+        let removed = Version { generation: self.removed.get(name).copied().unwrap_or(0), revision: 0 };
+        self.subscriptions.get(name).map_or(removed, |known| known.version)
+    }
+
+    /// Returns the generation that a change to the subscription `name` must exceed.
+    #[must_use]
+    pub fn generation(&self, name: &str) -> u64 {
+        self.version(name).generation.max(self.evicted_to)
     }
 
     /// Applies `command` deterministically and returns its outcome.
@@ -160,55 +240,65 @@ impl SiteState {
         match command {
             Command::Found { at, by } => {
                 self.founded.get_or_insert((at, by));
-                Outcome::Done
             }
             Command::LeaseSerials { year, count, from } => {
                 let next = self.next_serials.entry(year).or_insert(1);
                 let first = from.max(*next);
                 *next = first.saturating_add(u64::from(count));
-                Outcome::Serials { first }
+                return Outcome::Serials { first };
             }
-            Command::Claim { alert, by, node, at, takes_over } => self.apply_claim(alert, by, node, at, takes_over),
+            Command::Claim { alert, by, node, at, takes_over } => {
+                return self.apply_claim(alert, by, node, at, takes_over);
+            }
             Command::Release { alert, token } => {
-                let is_held = self.claims.get(&alert).is_some_and(|claim| claim.token == token);
-                if is_held && self.claims.remove(&alert).is_some() { Outcome::Done } else { Outcome::Unknown }
-            }
-            Command::Subscribe { name, new } => {
-                if !self.subscriptions.contains_key(&name) && self.subscriptions.len() >= SUBSCRIPTIONS_MAX {
-                    return Outcome::Full { limit: SUBSCRIPTIONS_MAX };
+                match self.claims.get_mut(&alert).filter(|claim| claim.token == token && !claim.is_released) {
+                    Some(claim) => claim.is_released = true,
+                    None => return Outcome::Stale,
                 }
-                self.last_generation = (self.last_generation + 1).max(new.generation);
-                let new = Subscription { generation: self.last_generation, ..*new };
-                Outcome::Subscription(Box::new(self.subscriptions.entry(name).or_insert(new).clone()))
+            }
+            Command::Put { name, based_on, new } => return self.put(name, based_on, *new),
+            Command::Remove { name, based_on, generation } => {
+                if self.version(&name).generation > based_on && self.removed.get(&name) != Some(&generation) {
+                    return Outcome::Stale;
+                }
+                self.merge_tombstone(&name, generation);
             }
             Command::Acknowledge { name, generation, place: position, report } => {
-                let Some(known) = self.subscriptions.get_mut(&name).filter(|known| known.generation == generation)
-                else {
-                    return Outcome::Unknown;
-                };
+                let known = self.subscriptions.get_mut(&name).filter(|known| known.version.generation == generation);
+                let Some(known) = known else { return Outcome::Stale };
                 // Keep the previous portable cursor if there is no new one: an earlier position is better than none.
                 let portable = position.portable.or_else(|| known.place.portable.take());
                 (known.place, known.report) = (StreamPosition { portable, ..position }, report);
-                Outcome::Subscription(Box::new(known.clone()))
+                known.acknowledgements = known.acknowledgements.saturating_add(1);
             }
-            Command::Change { name, change } => {
-                self.change(name, change).map_or(Outcome::Unknown, |changed| Outcome::Subscription(Box::new(changed)))
+            Command::Read { .. } => {}
+            Command::Merge(other) => {
+                self.merge(&other);
             }
         }
+        Outcome::Done
     }
 
-    fn change(&mut self, name: String, change: SubscriptionChange) -> Option<Subscription> {
-        let known = self.subscriptions.get_mut(&name)?;
-        match change {
-            SubscriptionChange::Settings(settings) => known.settings = settings,
-            SubscriptionChange::Paused(reason) => known.paused = reason,
-            SubscriptionChange::Place(position) => known.place = position,
-            SubscriptionChange::ClearReport => known.report.clear(),
-            SubscriptionChange::Remove => return self.subscriptions.remove(&name),
+    fn put(&mut self, name: String, based_on: u64, new: Subscription) -> Outcome {
+        let known = self.subscriptions.get(&name);
+        if known.is_some_and(|known| known.definition() == new.definition()) {
+            return Outcome::Done;
         }
-        self.last_generation += 1;
-        known.generation = self.last_generation;
-        Some(known.clone())
+        if self.version(&name).generation > based_on {
+            return Outcome::Stale;
+        }
+        let clients = || self.subscriptions.values().filter_map(|known| known.client.as_ref());
+        let mut quotas = vec![(self.subscriptions.len(), SUBSCRIPTIONS_MAX)];
+        if let Some(client) = &new.client {
+            quotas.push((clients().filter(|other| *other == client).count(), SUBSCRIPTIONS_PER_CLIENT_MAX));
+            quotas.push((clients().count(), CLIENT_SUBSCRIPTIONS_MAX));
+        }
+        if let Some((_, limit)) = quotas.into_iter().find(|(used, limit)| known.is_none() && used >= limit) {
+            return Outcome::Full { limit };
+        }
+        self.removed.remove(&name);
+        self.subscriptions.insert(name, new);
+        Outcome::Done
     }
 
     fn apply_claim(
@@ -216,11 +306,11 @@ impl SiteState {
         alert: RecordId,
         by: String,
         node: String,
-        at: WallMs,
+        at: TimeBounds,
         takes_over: Option<u64>,
     ) -> Outcome {
-        let until = WallMs(at.0.saturating_add(CLAIM_MS));
-        if let Some(current) = self.claims.get_mut(&alert).filter(|current| current.until > at) {
+        let until = WallMs(at.latest.0.saturating_add(CLAIM_MS));
+        if let Some(current) = self.claims.get_mut(&alert).filter(|current| current.is_active(at.earliest)) {
             if current.by == by {
                 current.until = until.max(current.until);
                 return Outcome::Claimed(current.clone());
@@ -229,156 +319,15 @@ impl SiteState {
                 return Outcome::Held(current.clone());
             }
         } else if self.claims.len() >= CLAIMS_MAX {
-            self.claims.retain(|_, claim| claim.until > at);
-            if self.claims.len() >= CLAIMS_MAX {
+            self.claims.retain(|_, claim| claim.until > at.earliest);
+            if self.claims.len() >= CLAIMS_MAX && self.claims.values().all(|claim| !claim.is_released) {
                 return Outcome::Full { limit: CLAIMS_MAX };
             }
         }
-        // Use the time as a lower bound, so that fencing tokens keep increasing even if the Raft group loses its state
-        // and is bootstrapped again.
-        self.last_token = (self.last_token + 1).max(at.0);
-        let claim = Claim { by, node, since: at, until, token: self.last_token };
-        self.claims.insert(alert, claim.clone());
+        // Use the time as a lower bound, so that fencing tokens keep increasing even if the site loses all its state.
+        let token = self.last_token.saturating_add(1).max(at.earliest.0);
+        let claim = Claim { by, node, since: at.latest, until, token, is_released: false };
+        self.merge_claim(alert, &claim);
         Outcome::Claimed(claim)
-    }
-
-    /// Converts this state into commands that recreate it in another group.
-    pub(crate) fn into_commands(self) -> Vec<Command> {
-        let serials = self.next_serials.into_iter().map(|(year, from)| Command::LeaseSerials { year, count: 0, from });
-        let mut claims: Vec<_> = self.claims.into_iter().collect();
-        claims.sort_by_key(|(_, claim)| claim.token);
-        let claims = claims.into_iter().map(|(alert, Claim { by, node, until, .. })| {
-            // Date the claim at its last renewal, so that its expiry time is preserved.
-            Command::Claim { alert, by, node, at: WallMs(until.0.saturating_sub(CLAIM_MS)), takes_over: None }
-        });
-        let subscriptions =
-            self.subscriptions.into_iter().map(|(name, known)| Command::Subscribe { name, new: Box::new(known) });
-        serials.chain(claims).chain(subscriptions).collect()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use vatra_model::codec;
-    use vatra_model::limits::FRAME_INFLATED_BYTES_MAX;
-
-    use super::*;
-
-    const ALERT: RecordId = RecordId([1; 16]);
-
-    fn claim(by: &str, at: u64, takes_over: Option<u64>) -> Command {
-        Command::Claim { alert: ALERT, by: by.into(), node: "ua-1".into(), at: WallMs(at), takes_over }
-    }
-
-    #[test]
-    fn claim_is_exclusive_until_takeover_release_or_expiry() {
-        let mut state = SiteState::default();
-        let Outcome::Claimed(first) = state.apply(claim("olena", 1_000, None)) else {
-            panic!("an unclaimed alert can be claimed")
-        };
-        assert_eq!(state.apply(claim("taras", 2_000, None)), Outcome::Held(first.clone()));
-        let Outcome::Claimed(renewed) = state.apply(claim("olena", 3_000, None)) else {
-            panic!("the holder can renew the claim")
-        };
-        assert_eq!((renewed.token, renewed.since, renewed.until), (first.token, first.since, WallMs(3_000 + CLAIM_MS)));
-
-        let Outcome::Claimed(takeover) = state.apply(claim("taras", 4_000, Some(first.token))) else {
-            panic!("the current token allows a takeover")
-        };
-        assert!(takeover.token > first.token);
-        assert_eq!(
-            state.apply(claim("olena", 5_000, Some(first.token))),
-            Outcome::Held(takeover.clone()),
-            "a stale token does not allow a takeover"
-        );
-        assert_eq!(state.apply(Command::Release { alert: ALERT, token: first.token }), Outcome::Unknown);
-
-        let end = takeover.until.0;
-        assert!(state.claim(ALERT, WallMs(end - 1)).is_some() && state.claim(ALERT, WallMs(end)).is_none());
-        let Outcome::Claimed(next) = state.apply(claim("olena", end, None)) else {
-            panic!("an expired claim can be replaced")
-        };
-        assert_eq!(state.apply(Command::Release { alert: ALERT, token: next.token }), Outcome::Done);
-        assert_eq!(state.claim(ALERT, WallMs(end)), None);
-    }
-
-    #[test]
-    fn serial_numbers_are_never_allocated_twice() {
-        let mut state = SiteState::default();
-        let mut lease = |year, count, from| match state.apply(Command::LeaseSerials { year, count, from }) {
-            Outcome::Serials { first } => first,
-            other => panic!("{other:?}"),
-        };
-        assert_eq!([lease(2026, 16, 0), lease(2026, 16, 0), lease(2027, 16, 0)], [1, 17, 1]);
-        assert_eq!([lease(2026, 0, 500), lease(2026, 16, 0), lease(2026, 1, 100)], [500, 500, 516]);
-    }
-
-    #[test]
-    fn subscription_keeps_position_and_ignores_stale_acknowledgement() {
-        let mut state = SiteState::default();
-        let position = |cursor: &str, portable: Option<&str>| StreamPosition {
-            cursor: cursor.into(),
-            portable: portable.map(str::to_owned),
-            at: WallMs(1),
-        };
-        let subscribe = |position| Command::Subscribe {
-            name: "siem".into(),
-            new: Box::new(Subscription { place: position, ..Subscription::default() }),
-        };
-        let acknowledge = |position| Command::Acknowledge {
-            name: "siem".into(),
-            generation: 1,
-            place: position,
-            report: String::new(),
-        };
-        for command in [
-            subscribe(position("a.5", Some("p5"))),
-            acknowledge(position("a.9", None)),
-            subscribe(position("b.1", None)),
-        ] {
-            state.apply(command);
-        }
-        assert_eq!(state.subscriptions["siem"].place, position("a.9", Some("p5")));
-        state.apply(Command::Change { name: "siem".into(), change: SubscriptionChange::Place(position("a.0", None)) });
-        assert_eq!(state.apply(acknowledge(position("a.10", None))), Outcome::Unknown);
-        assert_eq!(state.subscriptions["siem"].place, position("a.0", None));
-    }
-
-    #[test]
-    fn state_transfers_to_new_group() {
-        let (mut old, mut new) = (SiteState::default(), SiteState::default());
-        old.apply(Command::LeaseSerials { year: 2026, count: 142, from: 0 });
-        old.apply(claim("olena", 1_000, None));
-        old.apply(Command::Subscribe { name: "siem".into(), new: Box::default() });
-        for command in old.clone().into_commands() {
-            new.apply(command);
-        }
-        assert_eq!(
-            (new.next_serials, new.claims, new.subscriptions),
-            (old.next_serials, old.claims, old.subscriptions)
-        );
-    }
-
-    #[test]
-    fn maximal_state_fits_in_one_frame() {
-        let mut state = SiteState::default();
-        let name = |number: usize| format!("{number:0>width$}", width = NAME_BYTES_MAX);
-        for number in 0..=CLAIMS_MAX {
-            let alert = RecordId(u128::try_from(number).unwrap().to_be_bytes());
-            let (by, node, at) = (name(number), name(0), WallMs(1_800_000_000_000));
-            let outcome = state.apply(Command::Claim { alert, by, node, at, takes_over: None });
-            assert_eq!(matches!(outcome, Outcome::Claimed(_)), number < CLAIMS_MAX, "{number}: {outcome:?}");
-        }
-        let text = "x".repeat(CURSOR_BYTES_MAX);
-        for number in 0..=SUBSCRIPTIONS_MAX {
-            let position =
-                StreamPosition { cursor: name(0), portable: Some(text.clone()), at: WallMs(1_800_000_000_000) };
-            let (settings, report) = ("x".repeat(SETTINGS_BYTES_MAX), "x".repeat(REPORT_BYTES_MAX));
-            let new =
-                Box::new(Subscription { settings, paused: Some(name(0)), generation: 0, place: position, report });
-            let outcome = state.apply(Command::Subscribe { name: name(number), new });
-            assert_eq!(matches!(outcome, Outcome::Subscription(_)), number < SUBSCRIPTIONS_MAX, "{number}");
-        }
-        assert!(codec::encode_serde(&state).len() < FRAME_INFLATED_BYTES_MAX / 8 * 7);
     }
 }

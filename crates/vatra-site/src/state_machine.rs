@@ -1,7 +1,7 @@
 //! The openraft state machine and its snapshots.
 
-use std::collections::BTreeMap;
 use std::io::Cursor;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use openraft::storage::RaftStateMachine;
@@ -9,14 +9,13 @@ use openraft::{
     EntryPayload, ErrorSubject, ErrorVerb, OptionalSend, RaftSnapshotBuilder, StorageError, StoredMembership,
 };
 use serde::{Deserialize, Serialize};
-use tokio::sync::watch;
 use vatra_model::codec;
 
-use crate::Subscription;
+use crate::ledger::Ledger;
 use crate::log_store::{SNAPSHOT, write};
 use crate::messages::{Entry, LogId, Node, Snapshot, SnapshotMeta, Types};
 use crate::site::Host;
-use crate::state::{Command, Outcome, SiteState};
+use crate::state::{Command, Outcome, Scope, SiteState};
 
 /// A snapshot of the site state as of one log entry, in its stored form.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -31,52 +30,40 @@ impl StoredSnapshot {
     }
 }
 
-/// The applied site state, shared with readers.
-#[derive(Debug, Default)]
+/// The state of the current Raft group, as far as this node has applied it. Every change is merged into the ledger.
+#[derive(Debug)]
 pub(crate) struct AppliedState {
-    pub(crate) state: RwLock<SiteState>,
-    /// A counter that increases whenever the claims may have changed.
-    pub(crate) claims: watch::Sender<u64>,
-    /// A notification that a subscription may have been added, removed or given a new generation.
-    pub(crate) subscriptions: watch::Sender<()>,
-    /// The subscriptions recovered from the local log at startup, with the ID of its last entry. They are used until
-    /// that entry is applied again, which requires a quorum.
-    pub(crate) recovered: RwLock<Option<(LogId, BTreeMap<String, Subscription>)>>,
+    state: RwLock<SiteState>,
+    ledger: Arc<Ledger>,
+    /// Whether the Raft log or snapshot contains the secret of a sink that was removed or replaced.
+    pub(crate) has_obsolete_secret: AtomicBool,
 }
 
 impl AppliedState {
+    pub(crate) fn new(ledger: Arc<Ledger>) -> AppliedState {
+        AppliedState { state: RwLock::default(), ledger, has_obsolete_secret: AtomicBool::new(false) }
+    }
+
     pub(crate) fn read<T>(&self, read: impl FnOnce(&SiteState) -> T) -> T {
         read(&self.state.read().unwrap_or_else(PoisonError::into_inner))
     }
 
-    fn mark_applied(&self, to: Option<LogId>) {
-        if self
-            .recovered
-            .write()
-            .unwrap_or_else(PoisonError::into_inner)
-            .take_if(|(last, _)| Some(*last) <= to)
-            .is_some()
-        {
-            self.subscriptions.send_replace(());
-        }
-    }
-
     pub(crate) fn replace(&self, state: SiteState) {
+        self.ledger.merge(&state);
         *self.state.write().unwrap_or_else(PoisonError::into_inner) = state;
-        self.subscriptions.send_replace(());
-        self.claims.send_modify(|count| *count += 1);
     }
 
     fn apply(&self, command: Command) -> Outcome {
-        let is_of_subscriptions = matches!(command, Command::Subscribe { .. } | Command::Change { .. });
-        let is_of_claims = matches!(command, Command::Claim { .. } | Command::Release { .. });
-        let outcome = self.state.write().unwrap_or_else(PoisonError::into_inner).apply(command);
-        if is_of_subscriptions {
-            self.subscriptions.send_replace(());
+        let scope = command.scope();
+        let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
+        let mut before = state.fragment(&scope);
+        let outcome = state.apply(command);
+        let after = state.fragment(&scope);
+        drop(state);
+        if matches!(scope, Scope::Subscription(_) | Scope::All) && before.merge(&after).secrets {
+            self.has_obsolete_secret.store(true, Ordering::Relaxed);
         }
-        if is_of_claims {
-            self.claims.send_modify(|count| *count += 1);
-        }
+        self.ledger.merge(&after);
         outcome
     }
 }
@@ -160,7 +147,6 @@ impl RaftStateMachine<Types> for StateMachine {
                 }
             });
         }
-        self.state.mark_applied(self.applied);
         Ok(outcomes)
     }
 
@@ -192,7 +178,6 @@ impl RaftStateMachine<Types> for StateMachine {
         save(&*self.host, &self.saved, stored).await?;
         (self.applied, self.members) = (meta.last_log_id, meta.last_membership.clone());
         self.state.replace(state);
-        self.state.mark_applied(self.applied);
         Ok(())
     }
 

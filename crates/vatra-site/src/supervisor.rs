@@ -4,18 +4,19 @@
 //! key. A node therefore waits for unreachable siblings, because two groups could assign the same alert to two people.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use openraft::{ChangeMembers, Config, Raft, RaftMetrics, SnapshotPolicy};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
-use vatra_model::NodeKey;
+use vatra_model::{Incarnation, NodeKey};
 
 use crate::log_store::{self, LogStore, PersistentState, RaftIdentity};
 use crate::messages::{MemberStatus, Node, Request, Response, Types};
 use crate::network::Network;
-use crate::site::{Member, Shared, Sibling, Site, StoreHistory, key_of};
-use crate::state::{Command, SiteState};
+use crate::site::{Member, Shared, Sibling, Site, key_of};
+use crate::state::{Command, Scope, SiteState};
 use crate::state_machine::StateMachine;
 use crate::voters::{Candidate, select_voters};
 
@@ -55,9 +56,7 @@ enum StopReason {
 /// The background task that manages this node's group membership.
 pub(crate) struct Supervisor {
     shared: Arc<Shared>,
-    history: StoreHistory,
-    /// Commands that transfer the state of a dissolved group to the next one.
-    carried_over: Vec<Command>,
+    incarnation: Incarnation,
 }
 
 /// The supervisor's state for the current group.
@@ -71,6 +70,10 @@ struct GroupMonitor {
     /// The time at which a new sibling last appeared.
     last_new_sibling: Instant,
     surveyed: Option<Instant>,
+    /// The ledger's change count when its differences from the group's state were last committed.
+    reconciled: Option<u64>,
+    /// The log index up to which the Raft log must be compacted, because it contains an obsolete secret.
+    compact_to: Option<u64>,
 }
 
 fn config() -> Config {
@@ -91,8 +94,8 @@ fn config() -> Config {
 }
 
 impl Supervisor {
-    pub(crate) fn new(shared: Arc<Shared>, history: StoreHistory) -> Supervisor {
-        Supervisor { shared, history, carried_over: Vec::new() }
+    pub(crate) fn new(shared: Arc<Shared>, incarnation: Incarnation) -> Supervisor {
+        Supervisor { shared, incarnation }
     }
 
     pub(crate) async fn run(mut self) {
@@ -122,11 +125,12 @@ impl Supervisor {
     /// Starts Raft from the stored state, or under a new ID if the store has none for its current incarnation.
     async fn open(&mut self) -> Result<Member, String> {
         let host = &self.shared.host;
-        let stored = PersistentState::read(host.rows()?).unwrap_or_else(|error| {
+        let stored = PersistentState::read(host.rows()?).and_then(|stored| stored.state().map(|_| stored));
+        let stored = stored.unwrap_or_else(|error| {
             tracing::error!(%error, "failed to decode the stored Raft state of the site");
             PersistentState::default()
         });
-        let membership = match stored.identity.filter(|known| known.incarnation == self.history.incarnation) {
+        let membership = match stored.identity.filter(|known| known.incarnation == self.incarnation) {
             Some(membership) => membership,
             None => {
                 self.leave().await?;
@@ -134,8 +138,6 @@ impl Supervisor {
             }
         };
         let applied = self.shared.applied.clone();
-        *applied.recovered.write().unwrap_or_else(PoisonError::into_inner) =
-            stored.last().zip(stored.state().ok().map(|state| state.subscriptions));
         let machine =
             StateMachine::new(host.clone(), applied, stored.snapshot.clone()).map_err(|error| error.to_string())?;
         let log = LogStore::new(host.clone(), stored);
@@ -144,19 +146,21 @@ impl Supervisor {
         Ok(Member { id: membership.id, raft: raft.map_err(|error| error.to_string())? })
     }
 
-    /// Resets the Raft state under a new random ID, and keeps the site state as commands for the next group.
+    /// Resets the Raft state under a new random ID, so that the node can join another group. The ledger keeps the
+    /// site's state.
     async fn leave(&mut self) -> Result<(), String> {
         let host = &*self.shared.host;
         // An empty write acts as a barrier: all earlier writes are complete before the rows are read.
         log_store::write(host, Vec::new()).await.map_err(|error| error.to_string())?;
         let rows = host.rows()?;
-        let state = PersistentState::read(rows.clone()).and_then(|stored| stored.state()).unwrap_or_default();
+        // The rows may be the only durable copy of the state until the ledger has been saved.
+        self.shared.ledger.flushed().await;
         let mut id = [0; 8];
         getrandom::fill(&mut id).map_err(|error| error.to_string())?;
-        let membership = RaftIdentity { id: u64::from_le_bytes(id), incarnation: self.history.incarnation };
+        let membership = RaftIdentity { id: u64::from_le_bytes(id), incarnation: self.incarnation };
         log_store::reset(host, &rows, membership).await.map_err(|error| error.to_string())?;
         self.shared.applied.replace(SiteState::default());
-        self.carried_over.extend(state.into_commands());
+        self.shared.election.set_led_term(0);
         Ok(())
     }
 
@@ -165,7 +169,16 @@ impl Supervisor {
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let now = Instant::now();
         let (ids, links) = (BTreeMap::new(), BTreeMap::new());
-        let mut monitor = GroupMonitor { member, started: now, ids, links, last_new_sibling: now, surveyed: None };
+        let mut monitor = GroupMonitor {
+            member,
+            started: now,
+            ids,
+            links,
+            last_new_sibling: now,
+            surveyed: None,
+            reconciled: None,
+            compact_to: None,
+        };
         let mut leader = None;
         loop {
             ticks.tick().await;
@@ -181,7 +194,7 @@ impl Supervisor {
                 && self.shared.applied.read(|state| state.founded.is_some());
             // A single node needs neither heartbeat nor election timers.
             monitor.member.raft.runtime_config().tick(!leads_alone);
-            if leads_alone {
+            if leads_alone && monitor.compact_to.is_none() {
                 ticks.reset_after(CHECK_INTERVAL_ALONE);
             } else if siblings.is_empty() && now.elapsed() < CHECK_INTERVAL {
                 // Poll faster at first, because the startup of a site's only node waits for its group.
@@ -210,11 +223,13 @@ impl Supervisor {
             }
             monitor.allow_elections(&metrics).await;
             if metrics.current_leader == Some(monitor.member.id) {
+                self.shared.election.set_led_term(metrics.current_term);
                 self.maintain_group(&monitor, &metrics).await;
             }
-            if !self.carried_over.is_empty() && self.shared.applied.read(|state| state.founded.is_some()) {
-                self.carry_over().await;
+            if metrics.current_leader.is_some() && self.shared.applied.read(|state| state.founded.is_some()) {
+                self.reconcile(&mut monitor, &metrics).await;
             }
+            self.compact_log(&mut monitor, &metrics).await;
         }
     }
 
@@ -234,6 +249,7 @@ impl Supervisor {
         for response in pending {
             if let Ok((key, Some(Response::Status(status)))) = response.await {
                 monitor.ids.insert(key, status.id);
+                self.shared.ledger.merge(&status.counters.excerpt(&Scope::Counters));
                 statuses.push(status);
             }
         }
@@ -296,20 +312,14 @@ impl Supervisor {
 
     /// Performs the leader's duties: completes the bootstrap, gives votes to healthy members, and removes members that
     /// are gone.
-    async fn maintain_group(&mut self, monitor: &GroupMonitor, metrics: &RaftMetrics<u64, Node>) {
+    async fn maintain_group(&self, monitor: &GroupMonitor, metrics: &RaftMetrics<u64, Node>) {
         let raft = &monitor.member.raft;
         if self.shared.applied.read(|state| state.founded.is_none()) {
-            // `Found` goes last, so that no client is served before the carried-over state is committed.
-            let mut commands = std::mem::take(&mut self.carried_over);
-            let serials = self.history.serials_from;
-            commands.extend(serials.map(|(year, from)| Command::LeaseSerials { year, count: 0, from }));
-            commands.push(Command::Found { at: self.shared.host.now(), by: monitor.member.id });
-            for command in &commands {
-                let written = raft.client_write(command.clone());
-                if !matches!(timeout(CHANGE_TIMEOUT, written).await, Ok(Ok(_))) {
-                    self.carried_over = commands;
-                    self.carried_over.retain(|command| !matches!(command, Command::Found { .. }));
-                    return;
+            // `Found` goes last, so that no client is served before this node's ledger is committed.
+            let found = Command::Found { at: self.shared.host.now(), by: monitor.member.id };
+            for command in self.differences().into_iter().chain([found]) {
+                if !matches!(timeout(CHANGE_TIMEOUT, raft.client_write(command)).await, Ok(Ok(_))) {
+                    break;
                 }
             }
             return;
@@ -346,13 +356,44 @@ impl Supervisor {
         change_members(raft, changes).await;
     }
 
-    /// Submits the state of a dissolved group to the current one. Commands that fail are retried on the next check.
-    async fn carry_over(&mut self) {
-        while let Some(command) = self.carried_over.last() {
-            if Site::commit(&self.shared, command).await.is_err() {
+    /// Returns the commands that bring the group's state up to date with this node's ledger.
+    fn differences(&self) -> Vec<Command> {
+        let (applied, now) = (self.shared.applied.read(SiteState::clone), self.shared.host.now());
+        let missing = self.shared.ledger.read(|ledger| ledger.missing_from(&applied, now));
+        missing.into_iter().map(|fragment| Command::Merge(Box::new(fragment))).collect()
+    }
+
+    /// Proposes the items in which the ledger is ahead of the group. After a failure, the next check continues.
+    async fn reconcile(&self, monitor: &mut GroupMonitor, metrics: &RaftMetrics<u64, Node>) {
+        let count = Some(self.shared.ledger.change_count());
+        // Entries that are about to be applied would only look like differences.
+        let is_applying = metrics.last_applied.map(|applied| applied.index) < metrics.last_log_index;
+        if monitor.reconciled == count || (is_applying && monitor.reconciled.is_none()) {
+            return;
+        }
+        for command in self.differences() {
+            if Site::commit(&self.shared, &command).await.is_err() {
                 return;
             }
-            self.carried_over.pop();
+        }
+        monitor.reconciled = count;
+    }
+
+    /// Replaces the Raft log with a snapshot after a sink was removed or replaced, so that its secret is deleted.
+    async fn compact_log(&self, monitor: &mut GroupMonitor, metrics: &RaftMetrics<u64, Node>) {
+        if self.shared.applied.has_obsolete_secret.swap(false, Ordering::Relaxed) {
+            // `metrics` may predate the entry that set the flag.
+            monitor.compact_to = monitor.member.raft.metrics().borrow().last_log_index;
+        }
+        let Some(index) = monitor.compact_to else { return };
+        let trigger = monitor.member.raft.trigger();
+        // A trigger fails only if Raft has stopped, which the next check notices.
+        if metrics.purged.is_some_and(|purged| purged.index >= index) {
+            monitor.compact_to = None;
+        } else if metrics.snapshot.is_some_and(|snapshot| snapshot.index >= index) {
+            let _ = trigger.purge_log(index).await;
+        } else if metrics.last_applied.is_some_and(|applied| applied.index >= index) {
+            let _ = trigger.snapshot().await;
         }
     }
 }

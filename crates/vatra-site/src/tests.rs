@@ -8,7 +8,12 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 use vatra_model::{Incarnation, NodeKey, RecordId, WallMs};
 
-use crate::{Command, Host, NoMajority, Outcome, Row, RowChange, Sibling, Site, StoreHistory};
+use crate::{
+    Command, Deliverer, Host, NoMajority, Outcome, Row, RowChange, SavedLedger, Sibling, Site, Subscription,
+    TimeBounds, Version,
+};
+
+const NOW: WallMs = WallMs(1_800_000_000_000);
 
 type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
 
@@ -17,6 +22,7 @@ type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
 struct World {
     sites: Mutex<BTreeMap<NodeKey, Weak<Site>>>,
     disks: Mutex<BTreeMap<NodeKey, Rows>>,
+    ledgers: Mutex<BTreeMap<NodeKey, Vec<u8>>>,
     known: Mutex<BTreeSet<NodeKey>>,
     partitioned: Mutex<BTreeSet<NodeKey>>,
     revoked: Mutex<BTreeSet<NodeKey>>,
@@ -47,15 +53,34 @@ impl World {
         let me = key(number);
         lock(&self.known).insert(me);
         let host = Arc::new(TestHost { world: self.clone(), me });
-        let serials_from = (incarnation > 1).then_some((2026, 1_000));
-        let site =
-            Arc::new(Site::start(host, me, StoreHistory { incarnation: Incarnation(incarnation), serials_from }));
+        let saved = match lock(&self.ledgers).get(&me) {
+            Some(bytes) => SavedLedger::Current(bytes.clone()),
+            None if incarnation == 1 => SavedLedger::NewMember,
+            None => SavedLedger::Lost,
+        };
+        let site = Arc::new(Site::start(host, me, Incarnation(incarnation), saved));
         lock(&self.sites).insert(me, Arc::downgrade(&site));
         site
     }
 
     fn lose_disk(&self, number: u8) {
         lock(&self.disks).remove(&key(number));
+        lock(&self.ledgers).remove(&key(number));
+    }
+
+    fn back_up(&self, number: u8) -> Rows {
+        lock(&self.disks)[&key(number)].clone()
+    }
+
+    /// Stops a node, replaces its store with `backup` and starts it again. Its ledger is lost if `is_new_disk`.
+    async fn restore(self: &Arc<World>, number: u8, site: Arc<Site>, backup: Rows, is_new_disk: bool) -> Arc<Site> {
+        site.stop().await;
+        drop(site);
+        if is_new_disk {
+            self.lose_disk(number);
+        }
+        lock(&self.disks).insert(key(number), backup);
+        self.start(number, 2)
     }
 }
 
@@ -106,14 +131,41 @@ impl Host for TestHost {
         let _ = done.send(Ok(()));
     }
 
+    fn save_ledger(&self, bytes: &[u8]) -> Result<(), String> {
+        lock(&self.world.ledgers).insert(self.me, bytes.to_vec());
+        Ok(())
+    }
+
     fn now(&self) -> WallMs {
-        WallMs(1_800_000_000_000)
+        NOW
     }
 }
 
 fn claim(alert: u8, by: &str) -> Command {
-    let (by, node, at) = (by.to_owned(), "node".to_owned(), WallMs(1_800_000_000_000));
+    let (by, node, at) = (by.to_owned(), "node".to_owned(), TimeBounds { earliest: NOW, latest: NOW });
     Command::Claim { alert: RecordId([alert; 16]), by, node, at, takes_over: None }
+}
+
+/// Adds or replaces the sink `name`, or removes it if `secret` is `None`.
+async fn set_sink(site: &Site, name: &str, secret: Option<&str>) -> Version {
+    commit(site, &Command::Read { name: name.into() }).await;
+    let based_on = site.read(|state| state.generation(name));
+    let (name, version) = (name.to_owned(), Version::after(based_on, NOW));
+    let command = match secret {
+        Some(secret) => {
+            let new = Box::new(Subscription { version, secret: secret.into(), ..Subscription::default() });
+            Command::Put { name, based_on, new }
+        }
+        None => Command::Remove { name, based_on, generation: version.generation },
+    };
+    assert_eq!(commit(site, &command).await.0, Outcome::Done);
+    version
+}
+
+/// Returns the secrets of the confirmed sinks.
+fn sinks(site: &Site) -> Vec<String> {
+    let confirmed = site.read(|state| state.subscriptions.clone()).into_values().filter(|sink| !sink.is_unconfirmed);
+    confirmed.map(|sink| String::from_utf8_lossy(&sink.secret).into_owned()).collect()
 }
 
 fn lease(count: u32) -> Command {
@@ -227,7 +279,7 @@ async fn two_node_state_survives_revocation_of_only_voter() {
     wait_until("the second node has joined", || two.status().members.len() == 2).await;
     assert_eq!(voters(&one), 1, "a second voter would only reduce availability");
     commit(&two, &claim(1, "olena")).await;
-    commit(&two, &Command::Subscribe { name: "siem".into(), new: Box::default() }).await;
+    set_sink(&two, "siem", Some("secret")).await;
 
     wait_until("the second node has applied the subscription", || two.read(|state| state.subscriptions.len() == 1))
         .await;
@@ -261,14 +313,108 @@ async fn separately_founded_groups_merge() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn serials_are_not_reused_after_store_loss() {
+async fn loss_of_only_disk_is_recorded_and_serials_are_unknown() {
     let world = Arc::<World>::default();
     let site = world.start(1, 1);
     commit(&site, &lease(142)).await;
-    site.stop().await;
-    drop(site);
-    world.lose_disk(1);
-    assert_eq!(commit(&world.start(1, 2), &lease(1)).await.0, Outcome::Serials { first: 1_000 });
+    set_sink(&site, "siem", Some("secret")).await;
+    let site = world.restore(1, site, world.back_up(1), true).await;
+    assert_eq!(site.read(|state| (state.knows_serials, state.complete_since)), (false, Some(NOW)));
+    assert!(site.read(|state| state.subscriptions["siem"].is_unconfirmed));
+}
+
+#[tokio::test(start_paused = true)]
+async fn restoring_any_node_undoes_nothing() {
+    for (nodes, restored, is_new_disk) in
+        [(1, 1, false), (2, 1, false), (2, 1, true), (2, 2, true), (3, 1, true), (3, 3, true)]
+    {
+        let world = Arc::<World>::default();
+        lock(&world.known).extend((1..=nodes).map(key));
+        let mut sites: BTreeMap<u8, Arc<Site>> = (1..=nodes).map(|number| (number, world.start(number, 1))).collect();
+        for name in ["changed", "kept", "removed"] {
+            set_sink(&sites[&1], name, Some(name)).await;
+        }
+        let Outcome::Claimed(claimed) = commit(&sites[&1], &claim(1, "olena")).await.0 else { panic!("not claimed") };
+        wait_until("all nodes have the claim", || {
+            sites.values().all(|site| site.read(|state| state.claims.len() == 1))
+        })
+        .await;
+        let backup = world.back_up(restored);
+        set_sink(&sites[&1], "changed", Some("new")).await;
+        set_sink(&sites[&1], "removed", None).await;
+        commit(&sites[&1], &Command::Release { alert: RecordId([1; 16]), token: claimed.token }).await;
+        commit(&sites[&1], &lease(142)).await;
+        wait_until("all nodes have the lease", || {
+            sites.values().all(|site| site.read(|state| !state.next_serials.is_empty()))
+        })
+        .await;
+
+        let site =
+            world.restore(restored, sites.remove(&restored).expect("node is running"), backup, is_new_disk).await;
+        assert_eq!(commit(&site, &lease(1)).await.0, Outcome::Serials { first: 143 }, "{nodes} {restored}");
+        sites.insert(restored, site);
+        wait_until("all nodes have the newest sinks", || sites.values().all(|site| sinks(site) == ["new", "kept"]))
+            .await;
+        sleep(Duration::from_secs(20)).await;
+        for site in sites.values() {
+            assert_eq!(
+                site.read(|state| (state.subscriptions.len(), state.claim(RecordId([1; 16]), NOW).cloned())),
+                (2, None)
+            );
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn removed_secret_is_deleted_from_every_disk() {
+    let world = Arc::<World>::default();
+    let sites = start_three(&world).await;
+    let copies = || {
+        let rows: Vec<Vec<u8>> = lock(&world.disks).values().flat_map(|rows| rows.values().cloned()).collect();
+        let files = rows.into_iter().chain(lock(&world.ledgers).clone().into_values());
+        files.filter(|bytes| bytes.windows(6).any(|window| window == b"MARKER")).count()
+    };
+    for replacement in [Some("other"), None] {
+        set_sink(&sites[0], "siem", Some("MARKER")).await;
+        wait_until("each store and ledger has the secret", || copies() >= 6).await;
+        set_sink(&sites[1], "siem", replacement).await;
+        wait_until("the secret is gone", || copies() == 0).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn best_offer_delivers_whichever_node_leads() {
+    let world = Arc::<World>::default();
+    let sites = start_three(&world).await;
+    assert_eq!(sites[0].status().leader, Some(key(1)));
+    let version = set_sink(&sites[0], "siem", Some("secret")).await;
+    for (site, rank) in sites.iter().zip([0, 1, 2]) {
+        site.offer(BTreeMap::from([("siem".to_owned(), (version, rank))]));
+    }
+    let deliverers = || sites.each_ref().map(|site| site.deliverer("siem"));
+    let (second, third) = (Deliverer::Sibling(key(2)), Deliverer::Sibling(key(3)));
+    wait_until("the best node delivers", || deliverers() == [third, third, Deliverer::Me]).await;
+    lock(&world.partitioned).insert(key(3));
+    wait_until("each partition delivers", || deliverers() == [second, Deliverer::Me, Deliverer::Me]).await;
+    lock(&world.partitioned).insert(key(2));
+    wait_until("the first node reports that nobody can deliver", || deliverers()[0] == Deliverer::Nobody).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_that_missed_a_removal_never_delivers_after_restart() {
+    let world = Arc::<World>::default();
+    let [one, two, three] = start_three(&world).await;
+    let version = set_sink(&three, "siem", Some("secret")).await;
+    three.stop().await;
+    drop(three);
+    set_sink(&one, "siem", None).await;
+    let three = world.start(3, 1);
+    three.offer(BTreeMap::from([("siem".to_owned(), (version, 2))]));
+    while !sinks(&three).is_empty() {
+        assert_ne!(three.deliverer("siem"), Deliverer::Me);
+        sleep(Duration::from_millis(1)).await;
+    }
+    drop(two);
 }
 
 #[tokio::test(start_paused = true)]
@@ -282,6 +428,7 @@ async fn fencing_tokens_increase_after_store_loss() {
     drop(site);
     world.lose_disk(1);
     let at = WallMs(before.since.0 + 1_000);
+    let at = TimeBounds { earliest: at, latest: at };
     let later =
         Command::Claim { alert: RecordId([1; 16]), by: "taras".into(), node: "node".into(), at, takes_over: None };
     assert!(

@@ -172,6 +172,28 @@ impl Hub {
     /// # Errors
     /// Returns [`SubscribeError::Full`] if the subscriber limit has been reached.
     pub fn subscribe(&self, start: &Start, filter: Filter, clearance: Tlp) -> Result<Subscription, SubscribeError> {
+        let max = self.subscribers_max();
+        let admitted = self
+            .shared
+            .subscribers
+            .fetch_update(Ordering::AcqRel, Ordering::Acquire, |count| (count < max).then_some(count + 1));
+        if admitted.is_err() {
+            self.shared.rejected_count.fetch_add(1, Ordering::Relaxed);
+            return Err(SubscribeError::Full { max });
+        }
+        Ok(self.open(start, filter, clearance))
+    }
+
+    /// Like [`Hub::subscribe`], but exempt from the subscriber limit, so that clients cannot keep a sink from running.
+    /// The caller must bound the number of such subscriptions.
+    #[must_use]
+    pub fn subscribe_sink(&self, start: &Start, filter: Filter, clearance: Tlp) -> Subscription {
+        self.shared.subscribers.fetch_add(1, Ordering::AcqRel);
+        self.open(start, filter, clearance)
+    }
+
+    /// Opens a subscription for a subscriber that has already been counted.
+    fn open(&self, start: &Start, filter: Filter, clearance: Tlp) -> Subscription {
         let last = *self.shared.source.durable().borrow();
         let oldest = self.shared.source.pruned_to();
         let (at, cursor_error) = match start {
@@ -183,24 +205,15 @@ impl Hub {
             },
             Start::InvalidCursor(error) => (oldest, Some(error.clone())),
         };
-        let max = self.subscribers_max();
-        let admitted = self
-            .shared
-            .subscribers
-            .fetch_update(Ordering::AcqRel, Ordering::Acquire, |count| (count < max).then_some(count + 1));
-        if admitted.is_err() {
-            self.shared.rejected_count.fetch_add(1, Ordering::Relaxed);
-            return Err(SubscribeError::Full { max });
-        }
         // The feeder does not read while there are no subscribers, so wake it.
         self.shared.wake_feeder.notify_one();
         let id = self.shared.next_subscriber_id.fetch_add(1, Ordering::Relaxed);
         let subscription =
             Subscription::new(Arc::clone(&self.shared), id, at, cursor_error, Interest { filter, clearance });
-        Ok(match start {
+        match start {
             Start::After(ResumePoint::Portable(heights)) => subscription.with_frontier(heights.clone(), last),
             _ => subscription,
-        })
+        }
     }
 
     /// Returns the maximum number of concurrent subscribers.

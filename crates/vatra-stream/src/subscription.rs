@@ -59,6 +59,8 @@ pub enum Item {
     Lagged(EncodedEvent),
     /// The stream cannot resume at the subscriber's cursor, and restarts at the oldest retained event.
     Reset(EncodedEvent),
+    /// This node cannot deliver all events. See [`Subscription::incomplete`].
+    Incomplete(EncodedEvent),
 }
 
 impl Item {
@@ -67,7 +69,11 @@ impl Item {
     pub fn encoded(&self) -> &EncodedEvent {
         match self {
             Item::Event(event) => event,
-            Item::Checkpoint(event) | Item::NodeChanged(event) | Item::Lagged(event) | Item::Reset(event) => event,
+            Item::Checkpoint(event)
+            | Item::NodeChanged(event)
+            | Item::Lagged(event)
+            | Item::Reset(event)
+            | Item::Incomplete(event) => event,
         }
     }
 }
@@ -151,6 +157,8 @@ pub struct Subscription {
     needs_replacement_check: bool,
     /// Reason why the subscriber's cursor is unusable, until the reset has been delivered.
     cursor_error: Option<CursorError>,
+    /// Reason why the stream is incomplete, until the subscriber has been told.
+    incomplete: Option<String>,
     /// Frontier of a portable cursor and the last position at subscription time, until `undelivered` has been computed
     /// from them.
     pending_frontier: Option<(BTreeMap<LogId, u64>, Position)>,
@@ -191,6 +199,7 @@ impl Subscription {
             dedup: None,
             needs_replacement_check: false,
             cursor_error,
+            incomplete: None,
             pending_frontier: None,
             undelivered: UndeliveredRanges::default(),
             node_changes: None,
@@ -219,6 +228,13 @@ impl Subscription {
     #[must_use]
     pub fn once_per_item(mut self) -> Subscription {
         self.dedup = Some(ItemDeduplicator::default());
+        self
+    }
+
+    /// Starts the stream with an [`Item::Incomplete`] that gives `reason`.
+    #[must_use]
+    pub fn incomplete(mut self, reason: String) -> Subscription {
+        self.incomplete = Some(reason);
         self
     }
 
@@ -298,6 +314,9 @@ impl Subscription {
     /// Returns the next item that is available without I/O: a buffered event, a reset, a checkpoint or a node state
     /// change, in that order.
     fn next_ready(&mut self) -> Result<Option<Item>, StreamError> {
+        if let Some(reason) = self.incomplete.take() {
+            return Ok(Some(Item::Incomplete(self.encode(LocalEvent::Incomplete { at: self.at, reason }))));
+        }
         let now = Instant::now();
         while self.buffer.front().is_some_and(|event| self.is_withdrawn(event)) {
             self.buffer.pop_front();

@@ -23,7 +23,7 @@ pub(super) struct Target {
     /// Effect of the release: `update` or `cancel`.
     action: &'static str,
     /// Alert id.
-    id: RecordId,
+    pub(super) id: RecordId,
     /// External id that the alert shares with the submitted object.
     external_id: String,
     /// Current title.
@@ -31,7 +31,7 @@ pub(super) struct Target {
     /// Current status.
     status: AlertStatus,
     /// Current label. A release can raise it but not lower it.
-    tlp: Tlp,
+    pub(super) tlp: Tlp,
     /// Label of the draft, which is green if the object has none. Null for a cancellation.
     draft_tlp: Option<Tlp>,
     /// Audience of the alert, which the release must repeat to update it. Null for the whole federation.

@@ -36,7 +36,7 @@ use crate::responses::{
 use crate::routes::{Operation, Route};
 use crate::service::{HistoryItem, Receipt};
 use crate::subscriptions::{
-    AcknowledgeBody, NAME_BYTES_MAX, NamedSubscription, ReplayBody, SubscriptionList, SubscriptionRequest,
+    AcknowledgeBody, DiscardBody, NAME_BYTES_MAX, NamedSubscription, ReplayBody, SubscriptionList, SubscriptionRequest,
 };
 
 const NDJSON: &str = "application/x-ndjson";
@@ -214,10 +214,13 @@ impl OperationSpec {
             Operation::PutSubscription => self.request_and_response::<SubscriptionRequest, NamedSubscription>(schemas),
             Operation::AcknowledgeStream => self.request_and_response::<AcknowledgeBody, NamedSubscription>(schemas),
             Operation::ReplaySubscription => self.request_and_response::<ReplayBody, NamedSubscription>(schemas),
-            Operation::PauseSubscription
-            | Operation::ResumeSubscription
-            | Operation::DiscardDeadLetters
-            | Operation::RemoveSubscription => self.ok_json::<NamedSubscription>(schemas),
+            Operation::DiscardDeadLetters => {
+                self.request_and_response::<DiscardBody, NamedSubscription>(schemas);
+                self.body_is_optional();
+            }
+            Operation::PauseSubscription | Operation::ResumeSubscription | Operation::RemoveSubscription => {
+                self.ok_json::<NamedSubscription>(schemas)
+            }
             Operation::Erase => self.request_and_response::<EraseBody, Erasure>(schemas),
             Operation::ReadErasure => self.ok_json::<Erasure>(schemas),
             Operation::ListExercises => self.ok_json::<Exercises>(schemas),

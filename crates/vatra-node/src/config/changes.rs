@@ -36,6 +36,7 @@ impl NodeConfig {
             ("limits.subscribers", limits.subscribers == newer_limits.subscribers),
             ("limits.bundle_mib", limits.bundle_mib == newer_limits.bundle_mib),
             ("sealing", self.sealing == newer.sealing),
+            ("sinks.allow", self.allowed_destinations == newer.allowed_destinations),
             ("log.level", self.log_level == newer.log_level),
         ];
         let changed = |needs_restart: bool| {
@@ -65,6 +66,7 @@ impl NodeConfig {
             charter_file: newer.charter_file,
             peers: newer.peers,
             sealing: newer.sealing,
+            allowed_destinations: newer.allowed_destinations,
             log_level: newer.log_level,
             warnings: newer.warnings,
         }

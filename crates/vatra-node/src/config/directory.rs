@@ -19,6 +19,8 @@ use crate::config::{
     ADMIN_TOKEN_FILE, CHARTER_FILE, CONFIG_FILE, ConfigFile, EngineKind, FileKind, KEY_FILE, NodeConfig, PeerSource,
     decode_certificate, read_charter, read_file,
 };
+use crate::site::ledger_file;
+pub use crate::site::ledger_file::mark_new_member;
 
 /// Number of random bytes in an API token.
 const TOKEN_BYTES: usize = 32;
@@ -75,6 +77,7 @@ impl NodePlan {
         if let Some(charter) = &self.charter {
             write_new(&path(CHARTER_FILE), charter, 0o644)?;
         }
+        ledger_file::mark_new_node(dir).with_context(|| dir.display().to_string())?;
         write_new(&path(CONFIG_FILE), self.config_text(&certificate, &token).as_bytes(), 0o600)?;
         Ok(certificate)
     }
@@ -136,6 +139,10 @@ pub fn replace_key(dir: &Path, config: &NodeConfig, root: &Key, now: WallMs) -> 
     let certificate =
         NodeCertificate { key: NodeKey(key.public()), not_before: now, serial: now.0, ..previous.clone() };
     let certificate = certificate.sign(&root.secret())?;
+    // A key that was revoked before its rotation may have been stolen, so the new key does not take over its sinks.
+    if !config.charter.is_revoked(config.member, &previous.key) {
+        super::retired_keys::add(dir, &config.key).with_context(|| dir.display().to_string())?;
+    }
     let text = file.with_key(&BASE64_STANDARD.encode(certificate.encode()), &name);
     replace_file(&dir.join(CONFIG_FILE), text.as_bytes()).with_context(|| dir.display().to_string())?;
     let old = dir.join(file.identity()?.key_file);

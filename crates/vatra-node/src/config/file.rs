@@ -12,6 +12,7 @@ use vatra_api::{Tls, TlsFiles};
 use vatra_model::certificate::{CERTIFICATE_BYTES_MAX, SignedCertificate, check_name};
 use vatra_model::charter::Charter;
 use vatra_model::{MemberCode, NodeKey};
+use vatra_sinks::Destination;
 use vatra_transport::ParseAddressError;
 
 use super::error::ConfigError;
@@ -268,6 +269,13 @@ impl ConfigFile {
                 })
             };
         self.raw.sealing.hold.iter().map(member).collect()
+    }
+
+    /// Returns `sinks.allow`, if it is set.
+    pub(super) fn allowed_destinations(&self) -> Result<Option<Vec<Destination>>, ConfigError> {
+        let parse =
+            |raw: &Spanned<String>| raw.get_ref().parse().map_err(|error| self.error("sinks.allow", raw, error));
+        self.raw.sinks.allow.as_ref().map(|allow| allow.iter().map(parse).collect()).transpose()
     }
 
     /// Returns the log level from the `[log]` section.

@@ -46,6 +46,8 @@ pub(super) struct Raw {
     pub log: RawLog,
     #[serde(default)]
     pub sealing: RawSealing,
+    #[serde(default)]
+    pub sinks: RawSinks,
 }
 
 /// Identity of the node. The name, member and site must match the certificate. Changes require a restart.
@@ -214,6 +216,18 @@ pub(super) struct RawLog {
     /// Least severe level that is logged. The environment variable `VATRA_LOG` overrides it.
     #[cfg_attr(test, schemars(with = "Option<String>", extend("enum" = LogLevel::NAMES, "default" = LogLevel::Info.as_str())))]
     pub level: Option<Spanned<String>>,
+}
+
+/// Restrictions on sinks.
+#[derive(Debug, Default, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields)]
+pub(super) struct RawSinks {
+    /// If it is set, this node creates and delivers only sinks whose destinations are listed: hosts (`soar.example:443`,
+    /// `*.cert.example`), networks (`10.20.0.0/16`) and e-mail recipients (`duty@cert.example`, `@cert.example`). An
+    /// e-mail sink needs entries for its relay and for every recipient.
+    #[cfg_attr(test, schemars(with = "Option<Vec<String>>"))]
+    pub allow: Option<Vec<Spanned<String>>>,
 }
 
 /// Encryption of restricted records.

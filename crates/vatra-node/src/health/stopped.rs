@@ -137,6 +137,8 @@ fn collect_facts(config: NodeConfig, stored: Option<StoppedStore>, exists: bool)
             is_lab: config.key.purpose() == crate::config::keys::Purpose::Lab,
             dir: config.dir,
         },
+        site_state_lost_at: None,
+        defers_serials: false,
         sealing: SealingFacts::default(),
         subscriptions: Vec::new(),
     }

@@ -97,6 +97,8 @@ fn healthy() -> Facts {
         api_certificate: None,
         hlc_time: ago(5),
         contacts: Vec::new(),
+        site_state_lost_at: None,
+        defers_serials: false,
         sealing: SealingFacts::default(),
         subscriptions: Vec::new(),
     }

@@ -68,7 +68,6 @@ pub(super) struct ApiTask {
     stop: watch::Sender<bool>,
     servers: JoinSet<Result<(), ServeError>>,
     sinks: tokio::task::JoinHandle<()>,
-    audit_sinks: tokio::task::JoinHandle<()>,
 }
 
 impl ApiTask {
@@ -96,7 +95,6 @@ impl ApiTask {
         let limits = HubConfig { subscribers_max: config.limits.subscribers, ..HubConfig::default() };
         let hub = Hub::start(Arc::new(source), node, limits);
         let sinks = tokio::spawn(service.clone().run_sinks(hub.clone()));
-        let audit_sinks = tokio::spawn(service.clone().run_audit_sinks(node));
         let api = Api::new(service, hub.clone(), api_config(&config), metrics, Arc::new(registry));
         let stop = watch::Sender::new(false);
         let server = ServerConfig { drain_timeout: DRAIN_TIMEOUT, ..ServerConfig::default() };
@@ -108,13 +106,12 @@ impl ApiTask {
                 let _ = stopped.wait_for(|stopped| *stopped).await;
             }));
         }
-        ApiTask { api, hub, stop, servers, sinks, audit_sinks }
+        ApiTask { api, hub, stop, servers, sinks }
     }
 
     /// Closes event streams immediately and waits for other requests to finish.
     pub(super) async fn stop(mut self) {
         self.sinks.abort();
-        self.audit_sinks.abort();
         self.hub.close();
         self.stop.send_replace(true);
         while let Some(result) = self.servers.join_next().await {

@@ -3,20 +3,18 @@
 //! The site stores the settings, but every node forwards its own log and keeps its own cursor, so forwarding needs no
 //! leader. Forwarding is not itself audited, because each forwarded line would cause another.
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
 use sha2::{Digest, Sha256};
-use tokio::task::{AbortHandle, JoinSet, spawn_blocking};
+use tokio::task::spawn_blocking;
 use tokio::time::sleep;
-use tracing::Instrument;
 use vatra_sinks::{Report, Sink, SinkConfig};
+use vatra_site::Subscription;
 use vatra_stream::Origin;
 
 use super::NodeService;
-use super::subscriptions::settings;
 use crate::audit::Cursor;
 
 /// Interval at which the log is checked for new lines. CLI commands also append to it, so the node cannot signal them.
@@ -38,49 +36,28 @@ struct Forwarder {
 }
 
 impl NodeService {
-    /// Starts and stops audit sinks as the subscriptions change. Dropping the future stops the sinks.
-    pub(crate) async fn run_audit_sinks(self, origin: Origin) {
-        let (site, dir) = (&self.inner.shared.site, self.inner.config.borrow().dir.clone());
-        let (mut changes, mut tasks) = (site.subscription_changes(), JoinSet::new());
-        // The generation of each subscription, and its task if it is an active audit sink.
-        let mut known = BTreeMap::<String, (u64, Option<AbortHandle>)>::new();
-        loop {
-            let mut stale = std::mem::take(&mut known);
-            site.subscriptions(|all| {
-                for (name, subscription) in all {
-                    if stale.get(name).is_some_and(|(generation, _)| *generation == subscription.generation) {
-                        known.extend(stale.remove_entry(name));
-                        continue;
-                    }
-                    let config = settings(subscription).sink.filter(|sink| sink.audit && subscription.paused.is_none());
-                    let task = config.map(|config| {
-                        // Store only a hash, because the path of a webhook URL is often secret.
-                        let reader = serde_json::json!([config.url, config.subject, subscription.place.at]);
-                        let reader = hex::encode(Sha256::digest(reader.to_string()));
-                        let forwarder = Forwarder { name: name.clone(), config, origin, dir: dir.clone(), reader };
-                        tasks
-                            .spawn(self.clone().run_audit_sink(forwarder).instrument(tracing::warn_span!("sink", name)))
-                    });
-                    known.insert(name.clone(), (subscription.generation, task));
-                }
-            });
-            for (name, (_, task)) in stale {
-                task.iter().for_each(AbortHandle::abort);
-                self.inner.shared.audit.sink_failures().remove(&name);
-                if !known.contains_key(&name) {
-                    // Most subscriptions have no such file, and one that is left behind is never used again.
-                    let path = cursor_path(&dir, &name);
-                    spawn_blocking(move || drop(std::fs::remove_file(path)));
-                }
-            }
-            while tasks.try_join_next().is_some() {}
-            if changes.changed().await.is_err() {
-                return;
-            }
+    /// Clears the failure of a sink that has stopped, and deletes its cursor if the sink was removed.
+    pub(super) fn clean_up_audit_sink(&self, name: &str) {
+        self.inner.shared.audit.sink_failures().remove(name);
+        if self.find_subscription(name).is_err() {
+            // Only audit sinks have such a file, and one that is left behind is never used again.
+            let path = cursor_path(&self.inner.config.borrow().dir, name);
+            spawn_blocking(move || drop(std::fs::remove_file(path)));
         }
     }
 
-    async fn run_audit_sink(self, forwarder: Forwarder) {
+    /// Forwards this node's audit log to one sink. Never returns; dropping the future stops the sink.
+    pub(super) async fn run_audit_sink(&self, name: String, subscription: &Subscription, config: &SinkConfig) {
+        let node = self.inner.config.borrow().clone();
+        // Store only a hash, because the path of a webhook URL is often secret.
+        let reader = serde_json::json!([config.url, config.subject, subscription.place.at]);
+        let forwarder = Forwarder {
+            name,
+            config: config.clone(),
+            origin: Origin { member: node.member, node: node.certificate.certificate().key },
+            dir: node.dir.clone(),
+            reader: hex::encode(Sha256::digest(reader.to_string())),
+        };
         let (path, reader) = (cursor_path(&forwarder.dir, &forwarder.name), forwarder.reader.clone());
         let mut cursor = spawn_blocking(move || Cursor::load(&path, &reader)).await.unwrap_or_default();
         let (mut sink, mut report, mut delay) = (None, Report::default(), POLL_INTERVAL);

@@ -137,6 +137,12 @@ impl NodeService {
             quarantine: self.quarantine(),
             traffic: self.traffic(),
             lacks_site_quorum: !shared.site.status().has_quorum,
+            site_state_lost_at: shared.site.group().and(shared.site.read(|state| {
+                let is_repaired =
+                    |at: &WallMs| state.subscriptions.values().any(|known| known.version.generation >= at.0);
+                state.complete_since.filter(|at| at.0 > 0 && !is_repaired(at))
+            })),
+            defers_serials: !shared.site.read(|state| state.knows_serials),
             cuts: inner.drills.active().into_iter().map(status::cut_status).collect(),
             warnings: config.warnings.clone(),
             unapplied: Ok(Vec::new()),

@@ -1,26 +1,28 @@
-//! Sink scheduling: runs the site's sinks on one node and checkpoints their progress in the site's replicated state.
+//! Sink scheduling: offers to deliver the sinks that this node can verify, runs those for which it is selected, and
+//! checkpoints their progress in the site's replicated state.
 //!
-//! The Raft leader normally delivers. Alerts must never wait for a quorum, so if there is no leader, the first of the
-//! mutually reachable nodes delivers instead. A receiver may then get duplicate events (ADR 0055).
+//! Alerts must never wait for a quorum, so each partition of a site selects its own node. A receiver may then get
+//! duplicate events (ADR 0061).
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 use tracing::Instrument;
+use vatra_api::AuditEvent;
+use vatra_model::schema::enums::Tlp;
 use vatra_sinks::{Progress, Sink, SinkConfig, SinkStopReason};
-use vatra_site::{Subscription, SubscriptionChange};
+use vatra_site::{Deliverer, Subscription};
 use vatra_stream::{Cursor, Filter, Hub, ResumePoint, Start};
 
 use super::NodeService;
-use super::subscriptions::{report, settings};
+use super::sink_changes::audit_subjects;
+use super::subscriptions::report;
+use crate::site::sink_trust::{Inspection, Settings, SinkAuthority};
 
-/// Interval between leadership checks.
-const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(200);
-/// Time without a leader after which an election is no longer expected soon.
-const LEADERLESS_AFTER: Duration = Duration::from_secs(3);
 /// Interval between checkpoints of a sink's cursor. Events since the last checkpoint are delivered again after a crash.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum checkpoint rate across all sinks. Each checkpoint is a disk write, so the interval grows with the number of
@@ -32,50 +34,99 @@ const IDLE_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(30);
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 impl NodeService {
-    /// Starts and stops sinks as leadership and subscriptions change. Never returns; dropping the future stops the
+    pub(super) fn sink_authority(&self) -> Arc<SinkAuthority> {
+        let config = self.inner.config.borrow().clone();
+        self.inner.sinks.authority(config, self.trust())
+    }
+
+    pub(super) fn inspect_sink(&self, name: &str, sink: &Subscription) -> Arc<Inspection> {
+        self.inner.sinks.inspect(&self.sink_authority(), name, sink)
+    }
+
+    /// Starts and stops sinks as they change and as nodes come and go. Never returns; dropping the future stops the
     /// sinks.
     pub(crate) async fn run_sinks(self, hub: Hub) {
-        let (site, me) = (&self.inner.shared.site, self.inner.config.borrow().certificate.certificate().key);
-        let (mut changes, mut leader_seen_at) = (site.subscription_changes(), Instant::now());
-        let (mut tasks, mut running) = (JoinSet::new(), BTreeMap::<u64, AbortHandle>::new());
+        let site = &self.inner.shared.site;
+        let (mut changes, mut offers, mut config) =
+            (site.subscription_changes(), site.offer_changes(), self.inner.config.clone());
+        let (mut tasks, mut running) = (JoinSet::new(), BTreeMap::<(String, u64), AbortHandle>::new());
         loop {
-            let should_deliver = match site.status().leader {
-                Some(leader) => {
-                    leader_seen_at = Instant::now();
-                    leader == me
+            let mut stale = std::mem::take(&mut running);
+            for (name, sink, inspection) in self.offer_sinks() {
+                // A changed sink has a new generation, so it gets a new task.
+                let id = (name.clone(), sink.version.generation);
+                let task = stale.remove(&id).filter(|task| !task.is_finished());
+                let is_audit = inspection.opened.as_ref().is_some_and(|opened| opened.config().audit);
+                let is_wanted = match site.deliverer(&name) {
+                    Deliverer::Me => true,
+                    Deliverer::Undecided => task.is_some() && inspection.rank > 0,
+                    // Every node that can forwards its own audit log.
+                    Deliverer::Sibling(_) if is_audit => inspection.rank > 0,
+                    Deliverer::Sibling(_) | Deliverer::Nobody | Deliverer::Outdated => false,
+                };
+                if is_wanted {
+                    let span = tracing::warn_span!("sink", name);
+                    let start =
+                        || tasks.spawn(self.clone().run_sink(hub.clone(), name, sink, inspection).instrument(span));
+                    running.insert(id, task.unwrap_or_else(start));
+                } else {
+                    stale.extend(task.map(|task| (id, task)));
                 }
-                None if leader_seen_at.elapsed() >= LEADERLESS_AFTER => site.has_smallest_linked_key(),
-                None => !running.is_empty(),
-            };
-            let has_any = site.subscriptions(|all| {
-                // A generation identifies one version of one subscription, so a changed subscription gets a new task.
-                let mut stale = std::mem::take(&mut running);
-                for (name, subscription) in
-                    all.iter().filter(|(_, subscription)| should_deliver && subscription.paused.is_none())
-                {
-                    let start = || {
-                        tasks.spawn(
-                            self.clone()
-                                .run_sink(hub.clone(), name.clone(), subscription.clone())
-                                .instrument(tracing::warn_span!("sink", name)),
-                        )
-                    };
-                    running
-                        .insert(subscription.generation, stale.remove(&subscription.generation).unwrap_or_else(start));
-                }
-                stale.values().for_each(AbortHandle::abort);
-                !all.is_empty()
-            });
+            }
+            for ((name, _), task) in stale {
+                task.abort();
+                self.clean_up_audit_sink(&name);
+                self.inner.shared.audit.record(AuditEvent::done("node".into(), "stopSink", vec![name]));
+            }
             while tasks.try_join_next().is_some() {}
-            // Check again after either a change or the timeout.
-            let _ = timeout(if has_any { LEADER_CHECK_INTERVAL } else { LEADERLESS_AFTER }, changes.changed()).await;
+            // While there are sinks, the site polls for offers continuously, which also covers changes to the charter.
+            tokio::select! {
+                Ok(()) = changes.changed() => {}
+                Ok(()) = offers.changed() => {}
+                Ok(()) = config.changed() => {}
+                else => return,
+            }
         }
     }
 
-    async fn run_sink(self, hub: Hub, name: String, subscription: Subscription) {
-        let settings = settings(&subscription);
-        // Audit sinks run on every node, in `run_audit_sinks`.
-        let Some(config) = settings.sink.as_ref().filter(|sink| !sink.audit) else { return };
+    /// Inspects all sinks, applies the automatic changes that they need, and offers to deliver those that this node can.
+    fn offer_sinks(&self) -> Vec<(String, Subscription, Arc<Inspection>)> {
+        let (site, authority) = (&self.inner.shared.site, self.sink_authority());
+        let mut all = site.read(|state| state.subscriptions.clone());
+        all.retain(|_, subscription| subscription.is_sink());
+        self.inner.sinks.retain(|name| all.contains_key(name));
+        let inspect = |(name, mut sink): (String, Subscription)| {
+            let mut inspection = self.inner.sinks.inspect(&authority, &name, &sink);
+            if let Some(revised) = authority.revision(&name, &sink, &inspection) {
+                site.revise(name.clone(), revised.clone());
+                inspection = self.inner.sinks.inspect(&authority, &name, &revised);
+                sink = revised;
+            }
+            (name, sink, inspection)
+        };
+        let sinks: Vec<_> = all.into_iter().map(inspect).collect();
+        site.offer(
+            sinks.iter().map(|(name, sink, inspection)| (name.clone(), (sink.version, inspection.rank))).collect(),
+        );
+        sinks
+    }
+
+    /// Returns the sink `name` if it is still in `generation`.
+    fn sink_in_generation(&self, name: &str, generation: u64) -> Option<Subscription> {
+        self.find_subscription(name).ok().filter(|sink| sink.version.generation == generation)
+    }
+
+    async fn run_sink(self, hub: Hub, name: String, subscription: Subscription, inspection: Arc<Inspection>) {
+        let Some(config) = inspection.opened.as_ref().map(|opened| opened.config()) else { return };
+        let generation = subscription.version.generation;
+        let mut subjects = audit_subjects(&name, config);
+        subjects.extend(
+            inspection.settings.sink.iter().map(|sink| format!("creator={}@{}", sink.token, inspection.creator)),
+        );
+        self.inner.shared.audit.record(AuditEvent::done("node".into(), "startSink", subjects));
+        if config.audit {
+            return self.run_audit_sink(name, &subscription, config).await;
+        }
         let mut start = self.start_at(&subscription.place);
         let position = match &start {
             Start::After(ResumePoint::Cursor(cursor)) if cursor.store == hub.store_id() => cursor.position,
@@ -84,7 +135,13 @@ impl NodeService {
         let progress = watch::Sender::new(Progress { position, delivered: 0, report: report(&subscription) });
         let deliver = async {
             loop {
-                let reason = match self.deliver(&hub, config, &settings.filter, &start, &progress).await {
+                let delivery = async {
+                    let sink = self.guarded_sink(&name, generation, config)?;
+                    let events = hub.subscribe_sink(&start, filter_of(&inspection.settings)?, config.tlp);
+                    let Err(reason) = sink.deliver(events, &progress).await;
+                    anyhow::Ok(reason)
+                };
+                let reason = match delivery.await {
                     Ok(SinkStopReason::Closed) => return,
                     Ok(SinkStopReason::Gone) => break,
                     Ok(SinkStopReason::Unreadable(error)) => error.to_string(),
@@ -102,38 +159,47 @@ impl NodeService {
                 sleep(RETRY_DELAY).await;
             }
             tracing::warn!("receiver responded with 410 Gone; pausing sink");
-            while self
-                .change(&name, SubscriptionChange::Paused(Some("the receiver responded with 410 Gone".to_owned())))
-                .await
-                .is_err()
-            {
-                sleep(RETRY_DELAY).await;
-            }
+            self.pause_automatically(&name, generation, "the receiver responded with 410 Gone");
         };
         tokio::select! {
             biased;
-            () = self.checkpoint_progress(&name, subscription.generation, progress.subscribe()) => {}
+            () = self.checkpoint_progress(&name, generation, progress.subscribe()) => {}
             () = deliver => {}
         }
     }
 
-    async fn deliver(
-        &self,
-        hub: &Hub,
-        config: &SinkConfig,
-        filter: &[String],
-        start: &Start,
-        progress: &watch::Sender<Progress>,
-    ) -> anyhow::Result<SinkStopReason> {
-        let events = hub.subscribe(start, Filter::default().with(filter)?, config.tlp)?;
-        let Err(reason) = Sink::new(config, &self.inner.name)?.deliver(events, progress).await;
-        Ok(reason)
+    /// Builds a sink that audits the restricted records that it sends, and stops as soon as it may no longer deliver.
+    fn guarded_sink(&self, name: &str, generation: u64, config: &SinkConfig) -> anyhow::Result<Sink> {
+        let (service, actor) = (self.clone(), format!("sink {name}"));
+        let audit = move |record: vatra_model::RecordId, tlp| {
+            if tlp > Tlp::Green {
+                service.inner.shared.audit.record(AuditEvent::done(actor.clone(), "deliver", vec![record.to_string()]));
+            }
+        };
+        // The scheduler would stop the sink too, but possibly only after one more event.
+        let (service, name) = (self.clone(), name.to_owned());
+        let is_permitted = move || {
+            service
+                .sink_in_generation(&name, generation)
+                .is_some_and(|sink| service.inspect_sink(&name, &sink).rank > 0)
+        };
+        Ok(Sink::new(config, &self.inner.name)?.on_sent(audit).only_while(is_permitted))
+    }
+
+    fn pause_automatically(&self, name: &str, generation: u64, reason: &str) {
+        let Some(sink) = self.sink_in_generation(name, generation) else { return };
+        if let Some(opened) = &self.inspect_sink(name, &sink).opened {
+            let paused = sink.paused.clone().or_else(|| Some(reason.to_owned()));
+            let mut revised = Subscription { version: sink.version.revised(), paused, ..sink };
+            self.sink_authority().authenticate(name, &mut revised, opened);
+            self.inner.shared.site.revise(name.to_owned(), revised);
+        }
     }
 
     async fn checkpoint_progress(&self, name: &str, generation: u64, mut progress: watch::Receiver<Progress>) {
         let (mut saved, mut saved_at) = (progress.borrow().clone(), Instant::now());
         while progress.changed().await.is_ok() {
-            let subscriptions = self.inner.shared.site.subscriptions(BTreeMap::len);
+            let subscriptions = self.inner.shared.site.read(|state| state.subscriptions.len());
             sleep(
                 CHECKPOINT_INTERVAL * u32::try_from(subscriptions.div_ceil(CHECKPOINTS_PER_SECOND)).unwrap_or(1).max(1),
             )
@@ -152,4 +218,10 @@ impl NodeService {
             }
         }
     }
+}
+
+/// Returns the filter of a sink. A local sink is denied sealed records even if its node is later given the sealing key.
+fn filter_of(settings: &Settings) -> anyhow::Result<Filter> {
+    let filter = Filter::default().with(&settings.filter)?;
+    Ok(if settings.sink.as_ref().is_some_and(|sink| !sink.is_local) { filter } else { filter.without_sealed() })
 }

@@ -4,39 +4,50 @@ use std::collections::BTreeMap;
 use std::sync::{MutexGuard, PoisonError};
 
 use vatra_api::{
-    Caller, NamedSubscription, OpenedSubscription, ServiceError, ServiceErrorKind, SinkStatus, SubscriptionAction,
+    AuditEvent, Caller, NamedSubscription, OpenedSubscription, ServiceError, ServiceErrorKind, SubscriptionAction,
     SubscriptionRequest, Subscriptions,
 };
 use vatra_model::{Position, WallMs};
 use vatra_sinks::Report;
-use vatra_site::{Command, Outcome, SETTINGS_BYTES_MAX, StreamPosition, Subscription, SubscriptionChange};
+use vatra_site::{Command, Outcome, SETTINGS_BYTES_MAX, SUBSCRIPTIONS_MAX, StreamPosition, Subscription, Version};
 use vatra_stream::{Cursor, Start};
 
 use super::site::outcome_error;
 use super::{NodeService, shutdown_error, store_read_error};
 use crate::runtime::clock::wall;
 use crate::site::StreamPoint;
+use crate::site::sink_trust::Settings;
 
-/// Decodes a subscription's settings. Settings that this version cannot parse have no token and no sink, so nothing is
-/// delivered.
-pub(super) fn settings(subscription: &Subscription) -> SubscriptionRequest {
-    serde_json::from_str(&subscription.settings).unwrap_or_default()
+/// Number of attempts to change a subscription that other clients are changing at the same time.
+const ATTEMPTS_MAX: usize = 5;
+
+/// The result of applying a request to the current version of a subscription.
+pub(super) enum Update {
+    /// The subscription already is as requested.
+    Keep,
+    Put(Box<Subscription>),
+    Remove,
 }
 
 pub(super) fn report(subscription: &Subscription) -> Report {
     serde_json::from_str(&subscription.report).unwrap_or_default()
 }
 
+/// Returns `known`, or a subscription that starts at `place`, as the basis of a new `version`.
+pub(super) fn successor(known: Option<&Subscription>, version: Version, place: &StreamPosition) -> Subscription {
+    let new = || Subscription { place: place.clone(), ..Subscription::default() };
+    Subscription { version, acknowledgements: 0, ..known.cloned().unwrap_or_else(new) }
+}
+
 impl Subscriptions for NodeService {
     fn subscriptions(&self) -> Vec<NamedSubscription> {
-        self.inner
-            .shared
-            .site
-            .subscriptions(|all| all.iter().map(|(name, subscription)| self.describe(name, subscription)).collect())
+        let all = self.inner.shared.site.read(|state| state.subscriptions.clone());
+        all.iter().map(|(name, subscription)| self.describe(name, subscription)).collect()
     }
 
     async fn put_subscription(
         &self,
+        caller: &Caller,
         name: String,
         request: SubscriptionRequest,
     ) -> Result<NamedSubscription, ServiceError> {
@@ -47,17 +58,38 @@ impl Subscriptions for NodeService {
                 .with_field("token")
                 .with_remedy("run `vatra token list` to see the available tokens"));
         }
-        let wanted = encode_settings(&request)?;
-        let mut subscription = self.subscribe(&name, &request).await?;
-        if subscription.settings != wanted {
-            if !request.replace {
-                return Err(ServiceError::new(
-                    ServiceErrorKind::Conflict,
-                    format!("subscription {name} already exists with different settings"),
-                )
-                .with_remedy("choose another name, or pass --replace"));
+        if let Some(config) = &request.sink {
+            self.check_new_sink(config)?;
+        }
+        let place = self.initial_place(request.from_start).await?;
+        let put = |known: Option<&Subscription>, version| {
+            if let Some(known) = known {
+                if !request.replace {
+                    return if self.has_settings(&name, known, &request) {
+                        Ok(Update::Keep)
+                    } else {
+                        Err(exists_error(&name))
+                    };
+                }
+                self.check_may_change(&name, known)?;
             }
-            subscription = self.change(&name, SubscriptionChange::Settings(wanted)).await?;
+            let mut new = Subscription { client: None, is_unconfirmed: false, ..successor(known, version, &place) };
+            if known.is_some_and(|known| known.is_sink() && self.inspect_sink(&name, known).hold.is_some()) {
+                new.paused = None;
+            }
+            match &request.sink {
+                Some(config) => self.create_sink(caller, &name, &mut new, request.filter.clone(), config)?,
+                None => {
+                    let settings =
+                        Settings { filter: request.filter.clone(), token: request.token.clone(), sink: None };
+                    (new.settings, new.secret, new.tag) = (settings.encode(), Vec::new(), Vec::new());
+                }
+            }
+            Ok(Update::Put(Box::new(new)))
+        };
+        let subscription = self.update(&name, put).await?;
+        if let Some(config) = &request.sink {
+            self.audit_sink(caller, "configureSink", &name, config);
         }
         Ok(self.describe(&name, &subscription))
     }
@@ -68,28 +100,21 @@ impl Subscriptions for NodeService {
         name: String,
         start: Start,
     ) -> Result<OpenedSubscription, ServiceError> {
+        let site = self.inner.shared.site.clone();
         // Opening an existing subscription needs no quorum, because a stale cursor only repeats events.
         let subscription = match self.find_subscription(&name) {
             Ok(existing) => existing,
             // A client that presents a cursor has used this subscription before. Recreating it would silently lose its
             // filter and position.
             Err(not_found) if !matches!(start, Start::Now | Start::Beginning) => {
-                let site = &self.inner.shared.site;
-                let is_synced = site.status().leader.is_some() && site.read(|state| state.founded.is_some());
+                let is_synced = site.status().leader.is_some() && site.group().is_some();
                 return Err(if is_synced {
                     not_found
                 } else {
                     ServiceError::new(ServiceErrorKind::Unavailable, "this node has not synchronised with its site yet")
                 });
             }
-            Err(_) => {
-                let request = SubscriptionRequest {
-                    token: Some(caller.name().to_owned()),
-                    from_start: start != Start::Now,
-                    ..SubscriptionRequest::default()
-                };
-                self.subscribe(&name, &request).await?
-            }
+            Err(_) => self.subscribe_client(caller, &name, start != Start::Now).await?,
         };
         check_owner(caller, &subscription)?;
         if let Some(reason) = &subscription.paused {
@@ -99,43 +124,60 @@ impl Subscriptions for NodeService {
             )
             .with_remedy(format!("run `vatra subscription resume {name}`")));
         }
-        let (site, generation) = (self.inner.shared.site.clone(), subscription.generation);
-        self.opened().retain(|name, _| site.subscriptions(|all| all.contains_key(name)));
+        let generation = subscription.version.generation;
+        self.opened().retain(|name, _| site.read(|state| state.subscriptions.contains_key(name)));
         self.opened().insert(name.clone(), generation);
+        let incomplete = self.sink_authority().current_key().is_none().then(|| {
+            format!(
+                "{} cannot decrypt sealed records; their events are kept for this subscription until it is consumed \
+                 on a node that has the sealing key",
+                self.inner.name
+            )
+        });
         let start = self.start_at(&subscription.place);
         let changed = Box::pin(async move {
-            // A new subscription may reach this node shortly after the leader has confirmed it.
-            let (mut changes, mut was_present) = (site.subscription_changes(), false);
-            loop {
-                let present = site.subscriptions(|all| all.get(&name).map(|existing| existing.generation));
-                was_present |= present >= Some(generation);
-                if (was_present && present != Some(generation)) || changes.changed().await.is_err() {
-                    return;
-                }
-            }
+            let mut changes = site.subscription_changes();
+            while site.read(|state| state.version(&name).generation) == generation && changes.changed().await.is_ok() {}
         });
-        Ok(OpenedSubscription { start, filter: settings(&subscription).filter, changed })
+        Ok(OpenedSubscription { start, filter: Settings::of(&subscription).filter, changed, incomplete })
     }
 
     async fn control_subscription(
         &self,
         caller: &Caller,
         name: String,
-        steering: SubscriptionAction,
+        action: SubscriptionAction,
     ) -> Result<NamedSubscription, ServiceError> {
-        let change = match steering {
+        let place = match action {
             SubscriptionAction::Acknowledge(cursor) => {
                 return Ok(self.describe(&name, &self.acknowledge(caller, &name, cursor).await?));
             }
-            SubscriptionAction::Pause => SubscriptionChange::Paused(Some(format!("by {}", caller.name()))),
-            SubscriptionAction::Resume => SubscriptionChange::Paused(None),
-            SubscriptionAction::Replay(since) => {
-                SubscriptionChange::Place(self.progress_at(&self.point_before(since).await?))
-            }
-            SubscriptionAction::Discard => SubscriptionChange::ClearReport,
-            SubscriptionAction::Remove => SubscriptionChange::Remove,
+            SubscriptionAction::Replay(since) => self.progress_at(&self.point_before(since).await?),
+            _ => StreamPosition::default(),
         };
-        Ok(self.describe(&name, &self.change(&name, change).await?))
+        let control = |known: Option<&Subscription>, version| {
+            let known = known.ok_or_else(|| not_found_error(&name))?;
+            self.check_may_change(&name, known)?;
+            let mut new = successor(Some(known), version, &place);
+            match action {
+                SubscriptionAction::Acknowledge(_) => return Ok(Update::Keep),
+                SubscriptionAction::Remove => return Ok(Update::Remove),
+                SubscriptionAction::Pause => new.paused = Some(format!("by {}", caller.name())),
+                SubscriptionAction::Resume => new.paused = None,
+                SubscriptionAction::Replay(_) => new.place = place.clone(),
+                SubscriptionAction::Discard { withdrawals } => {
+                    let mut dead_letters = report(known).dead_letters;
+                    dead_letters.retain(|_, failure| failure.withdrawal.is_some() && !withdrawals);
+                    new.report = serde_json::json!(Report { failing: None, dead_letters }).to_string();
+                }
+            }
+            if known.is_sink() {
+                self.control_sink(caller, &name, known, new, action)
+            } else {
+                Ok(Update::Put(Box::new(new)))
+            }
+        };
+        Ok(self.describe(&name, &self.update(&name, control).await?))
     }
 }
 
@@ -145,35 +187,36 @@ impl NodeService {
     }
 
     pub(super) fn find_subscription(&self, name: &str) -> Result<Subscription, ServiceError> {
-        self.inner.shared.site.subscriptions(|all| all.get(name).cloned()).ok_or_else(|| not_found_error(name))
+        self.inner.shared.site.read(|state| state.subscriptions.get(name).cloned()).ok_or_else(|| not_found_error(name))
     }
 
     fn describe(&self, name: &str, subscription: &Subscription) -> NamedSubscription {
-        let (SubscriptionRequest { filter, token, sink, .. }, Report { failing, dead_letters }) =
-            (settings(subscription), report(subscription));
+        let Settings { filter, token, .. } = Settings::of(subscription);
         let StreamPosition { cursor, portable, at } = subscription.place.clone();
-        let is_audit = sink.as_ref().is_some_and(|sink| sink.audit);
+        let (sink, hold) = self.describe_sink(name, subscription).unzip();
+        let here = self.local_cursor(&subscription.place).filter(|_| sink.as_ref().is_none_or(|sink| !sink.audit));
         NamedSubscription {
             name: name.to_owned(),
             filter,
+            incomplete: token.is_some()
+                && self.opened().contains_key(name)
+                && here.is_some()
+                && self.sink_authority().current_key().is_none(),
             token,
-            sink: sink.map(|sink| SinkStatus {
-                kind: sink.kind,
-                receiver: sink.receiver(),
-                tlp: sink.tlp,
-                audit: is_audit,
-                failing: if is_audit { self.inner.shared.audit.sink_failures().get(name).cloned() } else { failing },
-                dead_letters,
-            }),
-            paused: subscription.paused.clone(),
+            sink,
+            paused: hold.flatten().or_else(|| subscription.paused.clone()),
             cursor,
             portable_cursor: portable,
             at,
-            behind: self
-                .local_cursor(&subscription.place)
-                .filter(|_| !is_audit)
-                .map(|here| self.inner.shared.durable.borrow().0.saturating_sub(here.position.0)),
+            behind: here.map(|here| self.inner.shared.durable.borrow().0.saturating_sub(here.position.0)),
         }
+    }
+
+    /// Returns whether `known` has exactly the settings in `request`.
+    fn has_settings(&self, name: &str, known: &Subscription, request: &SubscriptionRequest) -> bool {
+        let (settings, inspection) = (Settings::of(known), known.is_sink().then(|| self.inspect_sink(name, known)));
+        let config = inspection.as_ref().and_then(|inspection| Some(inspection.opened.as_ref()?.config()));
+        (&settings.filter, &settings.token, config) == (&request.filter, &request.token, request.sink.as_ref())
     }
 
     fn local_cursor(&self, progress: &StreamPosition) -> Option<Cursor> {
@@ -197,10 +240,8 @@ impl NodeService {
 
     /// Returns the current end of the stream and the log heights that it covers.
     async fn current_point(&self) -> Result<StreamPoint, ServiceError> {
-        let response = self.inner.shared.query(|core, _| core.position_and_heights()).ok_or_else(shutdown_error)?;
-        let (position, heights) =
-            response.await.map_err(|_| shutdown_error())?.map_err(|error| store_read_error(&error.into()))?;
-        Ok(StreamPoint { position, heights })
+        let response = self.inner.shared.query(|core, _| core.stream_point()).ok_or_else(shutdown_error)?;
+        response.await.map_err(|_| shutdown_error())?.map_err(|error| store_read_error(&error.into()))
     }
 
     /// Returns the stream point just before `since`, or the start of the stream if `since` is `None`.
@@ -224,28 +265,72 @@ impl NodeService {
         .await
     }
 
-    async fn subscribe(&self, name: &str, request: &SubscriptionRequest) -> Result<Subscription, ServiceError> {
-        let progress =
-            self.progress_at(&if request.from_start { StreamPoint::default() } else { self.current_point().await? });
-        let new =
-            Box::new(Subscription { settings: encode_settings(request)?, place: progress, ..Subscription::default() });
-        self.propose_subscription_command(Command::Subscribe { name: name.to_owned(), new })
-            .await?
-            .ok_or_else(|| not_found_error(name))
+    /// Returns the position at which a new subscription starts.
+    async fn initial_place(&self, from_start: bool) -> Result<StreamPosition, ServiceError> {
+        let point = if from_start { StreamPoint::default() } else { self.current_point().await? };
+        let can_decrypt = self.sink_authority().current_key().is_some();
+        Ok(self.progress_at(&if can_decrypt { point } else { point.including_closed() }))
     }
 
-    pub(super) async fn change(&self, name: &str, change: SubscriptionChange) -> Result<Subscription, ServiceError> {
-        self.propose_subscription_command(Command::Change { name: name.to_owned(), change })
-            .await?
-            .ok_or_else(|| not_found_error(name))
-    }
-
-    async fn propose_subscription_command(&self, command: Command) -> Result<Option<Subscription>, ServiceError> {
-        match self.propose(command).await? {
-            Outcome::Subscription(subscription) => Ok(Some(*subscription)),
-            Outcome::Unknown => Ok(None),
-            other => Err(outcome_error(&other, "subscriptions")),
+    /// Creates the subscription that a client asks for by following an unknown name.
+    async fn subscribe_client(
+        &self,
+        caller: &Caller,
+        name: &str,
+        from_start: bool,
+    ) -> Result<Subscription, ServiceError> {
+        let (place, client) = (self.initial_place(from_start).await?, Some(caller.name().to_owned()));
+        let settings = Settings { token: client.clone(), ..Settings::default() }.encode();
+        let subscribe = |known: Option<&Subscription>, version| {
+            let new =
+                Subscription { settings: settings.clone(), client: client.clone(), ..successor(None, version, &place) };
+            Ok(if known.is_some() { Update::Keep } else { Update::Put(Box::new(new)) })
+        };
+        let subscription = self.update(name, subscribe).await?;
+        if subscription.client == client {
+            self.inner.shared.audit.record(AuditEvent::done(
+                caller.actor(),
+                "createSubscription",
+                vec![name.to_owned()],
+            ));
         }
+        Ok(subscription)
+    }
+
+    /// Changes a subscription with compare-and-swap. `change` receives the current subscription and the next version.
+    /// Returns the resulting subscription, or its last state if it was removed.
+    async fn update(
+        &self,
+        name: &str,
+        change: impl Fn(Option<&Subscription>, Version) -> Result<Update, ServiceError>,
+    ) -> Result<Subscription, ServiceError> {
+        self.propose(Command::Read { name: name.to_owned() }).await?;
+        for _ in 0..ATTEMPTS_MAX {
+            let site = &self.inner.shared.site;
+            let (known, based_on) = site.read(|state| (state.subscriptions.get(name).cloned(), state.generation(name)));
+            let version = Version::after(based_on, wall());
+            let (command, result) = match change(known.as_ref(), version)? {
+                Update::Keep => return known.ok_or_else(|| not_found_error(name)),
+                Update::Remove => {
+                    (Command::Remove { name: name.to_owned(), based_on, generation: version.generation }, known)
+                }
+                Update::Put(new) => {
+                    check_size(&new)?;
+                    (Command::Put { name: name.to_owned(), based_on, new: new.clone() }, Some(*new))
+                }
+            };
+            match self.propose(command).await? {
+                Outcome::Done => return result.ok_or_else(|| not_found_error(name)),
+                Outcome::Stale => {}
+                Outcome::Full { limit } if limit < SUBSCRIPTIONS_MAX => return Err(quota_error(limit)),
+                other => return Err(outcome_error(&other, "subscriptions")),
+            }
+        }
+        Err(ServiceError::new(
+            ServiceErrorKind::Conflict,
+            format!("subscription {name} is being changed by another client"),
+        )
+        .with_remedy("retry the request"))
     }
 
     async fn acknowledge(&self, caller: &Caller, name: &str, cursor: Cursor) -> Result<Subscription, ServiceError> {
@@ -255,8 +340,9 @@ impl NodeService {
         if self.local_cursor(&subscription.place) >= Some(cursor) {
             return Ok(subscription);
         }
-        let generation = self.opened().get(name).copied().unwrap_or(subscription.generation);
-        self.save_progress(name, generation, cursor.position, String::new()).await
+        let generation = self.opened().get(name).copied().unwrap_or(subscription.version.generation);
+        self.save_progress(name, generation, cursor.position, String::new()).await?;
+        self.find_subscription(name)
     }
 
     /// Records in the site's state that all events up to `position` of this store have been delivered.
@@ -266,45 +352,54 @@ impl NodeService {
         generation: u64,
         position: Position,
         report: String,
-    ) -> Result<Subscription, ServiceError> {
-        let portable = self.inner.cursors.advance(name, position, self.current_point().await?);
-        let progress = StreamPosition {
+    ) -> Result<(), ServiceError> {
+        let mut point = self.current_point().await?;
+        point.keep_closed_from(self.find_subscription(name)?.place.portable.as_deref());
+        let place = StreamPosition {
             cursor: Cursor { store: self.inner.store_id, position }.to_string(),
-            portable,
+            portable: self.inner.cursors.advance(name, position, point),
             at: wall(),
         };
-        let saved = self
-            .propose_subscription_command(Command::Acknowledge {
-                name: name.to_owned(),
-                generation,
-                place: progress,
-                report,
-            })
-            .await?;
-        saved.ok_or_else(|| {
-            ServiceError::new(
+        match self.propose(Command::Acknowledge { name: name.to_owned(), generation, place, report }).await? {
+            Outcome::Done => Ok(()),
+            _ => Err(ServiceError::new(
                 ServiceErrorKind::Conflict,
                 format!("subscription {name} has changed since this event was delivered"),
             )
-            .with_remedy("reconnect to the subscription")
-        })
+            .with_remedy("reconnect to the subscription")),
+        }
     }
 }
 
-fn encode_settings(request: &SubscriptionRequest) -> Result<String, ServiceError> {
-    let text = serde_json::json!({"filter": request.filter, "token": request.token, "sink": request.sink}).to_string();
-    if text.len() <= SETTINGS_BYTES_MAX {
-        return Ok(text);
+fn check_size(subscription: &Subscription) -> Result<(), ServiceError> {
+    let bytes = subscription.settings.len() + subscription.secret.len();
+    if bytes <= SETTINGS_BYTES_MAX {
+        return Ok(());
     }
-    Err(ServiceError::new(ServiceErrorKind::Invalid, format!("the settings are too large: {} bytes", text.len()))
+    Err(ServiceError::new(ServiceErrorKind::Invalid, format!("the settings are too large: {bytes} bytes"))
+        .with_field(if subscription.is_sink() { "sink" } else { "filter" })
         .with_limit(SETTINGS_BYTES_MAX as u64)
         .with_remedy("use fewer certificates or filter conditions"))
+}
+
+fn exists_error(name: &str) -> ServiceError {
+    ServiceError::new(ServiceErrorKind::Conflict, format!("subscription {name} already exists with different settings"))
+        .with_remedy("choose another name, or pass --replace")
+}
+
+fn quota_error(limit: usize) -> ServiceError {
+    let whose =
+        if limit == vatra_site::SUBSCRIPTIONS_PER_CLIENT_MAX { "this token has" } else { "this site's clients have" };
+    ServiceError::new(ServiceErrorKind::Conflict, format!("{whose} already created {limit} subscriptions"))
+        .with_field("name")
+        .with_limit(limit as u64)
+        .with_remedy("reuse an existing name, or ask an administrator to run `vatra subscription add`")
 }
 
 /// Checks that the subscription belongs to the client's token. A client that could move another's cursor could make it
 /// miss alerts.
 fn check_owner(caller: &Caller, subscription: &Subscription) -> Result<(), ServiceError> {
-    if settings(subscription).token.as_deref() == Some(caller.name()) {
+    if !subscription.is_sink() && Settings::of(subscription).token.as_deref() == Some(caller.name()) {
         return Ok(());
     }
     Err(ServiceError::new(ServiceErrorKind::NotCleared, "this subscription name belongs to another token or to a sink")

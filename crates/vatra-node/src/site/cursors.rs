@@ -17,9 +17,27 @@ use vatra_stream::ResumePoint;
 pub(crate) struct StreamPoint {
     pub(crate) position: Position,
     pub(crate) heights: BTreeMap<LogId, u64>,
+    /// The heights of the sealed logs that this node has not decrypted. Its stream has none of their events.
+    pub(crate) closed: BTreeMap<LogId, u64>,
 }
 
 impl StreamPoint {
+    /// Takes the heights of the closed logs from an `earlier` portable cursor of the same subscription. Their events
+    /// then wait for a node that can decrypt them, and are neither skipped nor repeated.
+    pub(crate) fn keep_closed_from(&mut self, earlier: Option<&str>) {
+        if let Some(Ok(ResumePoint::Portable(earlier))) = earlier.map(str::parse) {
+            self.heights.extend(earlier.into_iter().filter(|(log, _)| self.closed.contains_key(log)));
+        }
+    }
+
+    /// Returns a point that also covers the closed logs, if its cursor fits. A new subscription that starts there
+    /// receives no old sealed events on another node.
+    pub(crate) fn including_closed(self) -> StreamPoint {
+        let mut all = self.clone();
+        all.heights.extend(&self.closed);
+        if all.portable().is_some() { all } else { self }
+    }
+
     /// Encodes the heights as a portable cursor. Returns `None` if there are too many logs to fit.
     pub(crate) fn portable(&self) -> Option<String> {
         let text = ResumePoint::Portable(self.heights.clone()).to_string();
@@ -61,6 +79,7 @@ mod tests {
         let point = |position: u64, height: u64| StreamPoint {
             position: Position(position),
             heights: BTreeMap::from([(LogId([1; 16]), height)]),
+            closed: BTreeMap::new(),
         };
         let portable = |height| point(0, height).portable();
         assert_eq!(

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use tokio::sync::oneshot;
@@ -26,6 +27,8 @@ pub(crate) struct SiteHost {
     pub(crate) me: NodeCertificate,
     /// This node's transport listen address.
     pub(crate) listen: SocketAddr,
+    /// The node directory.
+    pub(crate) dir: PathBuf,
     pub(crate) mailbox: Arc<Mailbox<DriverInput>>,
     pub(crate) trust: SharedTrust,
     pub(crate) links: Arc<Links>,
@@ -108,6 +111,10 @@ impl Host for SiteHost {
             // The receiver may already have been dropped.
             let _ = done.send(Err("the node is overloaded or stopping".to_owned()));
         }
+    }
+
+    fn save_ledger(&self, bytes: &[u8]) -> Result<(), String> {
+        super::ledger_file::save(&self.dir, bytes).map_err(|error| error.to_string())
     }
 
     fn now(&self) -> WallMs {

@@ -56,6 +56,8 @@ pub(crate) struct SerialNumbers {
     wanted: Notify,
     /// Signalled when a new block has been leased.
     refilled: Notify,
+    /// Signalled when the site's counters have been checked against the replicated alerts.
+    confirmed: Notify,
 }
 
 #[derive(Default)]
@@ -86,12 +88,10 @@ impl Pool {
     }
 }
 
-/// Returns the UTC year of `at` and the minute within that year.
-pub(crate) fn year_and_minute(at: WallMs) -> (u16, u64) {
+/// Returns the UTC year of `at`.
+fn year(at: WallMs) -> u16 {
     let timestamp = i64::try_from(at.0).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok()).unwrap_or_default();
-    let time = TimeZone::UTC.to_datetime(timestamp);
-    let minute = (i64::from(time.day_of_year()) - 1) * 1_440 + i64::from(time.hour()) * 60 + i64::from(time.minute());
-    (u16::try_from(time.year()).unwrap_or(0), u64::try_from(minute).unwrap_or(0))
+    u16::try_from(TimeZone::UTC.to_datetime(timestamp).year()).unwrap_or(0)
 }
 
 impl SerialNumbers {
@@ -107,6 +107,7 @@ impl SerialNumbers {
             pool: Mutex::new(pool),
             wanted: Notify::new(),
             refilled: Notify::new(),
+            confirmed: Notify::new(),
         }
     }
 
@@ -116,7 +117,7 @@ impl SerialNumbers {
 
     /// Returns the identity of the site's Raft group and the current year.
     fn origin(&self, now: WallMs) -> (Option<(WallMs, u64)>, u16) {
-        (self.site.read(|state| state.founded), year_and_minute(now).0)
+        (self.site.group(), year(now))
     }
 
     /// Takes and formats the next serial number, if one is available.
@@ -133,10 +134,25 @@ impl SerialNumbers {
         Some(format!("{}-{}-{}{:06}", self.prefix.0, origin.1, self.prefix.1, number?))
     }
 
+    /// Returns the year and number of `serial`, if this site issued it.
+    pub(super) fn parse(&self, serial: &str) -> Option<(u16, u64)> {
+        let (year, rest) = serial.strip_prefix(&self.prefix.0)?.strip_prefix('-')?.split_once('-')?;
+        Some((year.parse().ok()?, rest.strip_prefix(&self.prefix.1)?.parse().ok()?))
+    }
+
+    /// Resumes leasing after the site's counters have been checked. If they were too low, the leased blocks are dropped.
+    pub(super) fn on_confirmed(&self, were_too_low: bool) {
+        if were_too_low {
+            self.pool().blocks.clear();
+        }
+        self.confirmed.notify_one();
+        self.wanted.notify_one();
+    }
+
     /// Waits briefly until `count` numbers are available for a group of alerts.
     pub(crate) async fn reserve(&self, count: usize) {
         // Alerts never wait for a quorum to return.
-        if self.site.status().has_quorum {
+        if self.site.status().has_quorum && self.site.read(|state| state.knows_serials) {
             self.wait_for(count, GROUP_TIMEOUT).await;
         }
     }
@@ -180,7 +196,9 @@ impl SerialNumbers {
             }
             pool.block_size
         };
-        let lease = Command::LeaseSerials { year: origin.1, count, from: 0 };
+        let next = self.site.read(|state| state.knows_serials.then(|| state.next_serials.get(&origin.1).copied()));
+        let Some(from) = next.map(Option::unwrap_or_default) else { return false };
+        let lease = Command::LeaseSerials { year: origin.1, count, from };
         let Ok(Outcome::Serials { first }) = self.site.write(lease).await else { return false };
         // The group may have been created while the lease was pending.
         let origin = (origin.0.or(self.origin(now).0), origin.1);
@@ -199,10 +217,15 @@ impl SerialNumbers {
 
     /// Keeps the pool filled and numbers unnumbered alerts until the node stops.
     pub(crate) async fn run(self: Arc<Self>, node: Arc<DriverHandle>, me: NodeCertificate) {
+        tokio::join!(super::serial_recovery::run(&self, &node, me.member), self.keep_filled(&node, &me));
+    }
+
+    async fn keep_filled(&self, node: &DriverHandle, me: &NodeCertificate) {
         let mut has_scanned = false;
         loop {
             if !self.lease(wall()).await {
-                tokio::time::sleep(RETRY_DELAY).await;
+                // Retry after either the recovery of the counters or the delay.
+                let _ = tokio::time::timeout(RETRY_DELAY, self.confirmed.notified()).await;
                 continue;
             }
             if !has_scanned {
@@ -213,7 +236,7 @@ impl SerialNumbers {
                 }
                 has_scanned = true;
             }
-            if self.number_batch(&node).await {
+            if self.number_batch(node).await {
                 continue;
             }
             // Wake up periodically, so that a block for a new year is leased before its first alert.
@@ -303,11 +326,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn year_and_minute_use_utc() {
-        let at = |text| year_and_minute(WallMs::parse(text).expect("time is valid"));
-        assert_eq!(at("2026-12-31T23:59:59Z"), (2026, 365 * 1_440 - 1));
-        assert_eq!(at("2027-01-01T00:00:00Z"), (2027, 0));
-        assert_eq!(at("2026-01-02T01:01:00Z"), (2026, 1_440 + 61));
+    fn year_uses_utc() {
+        let at = |text| year(WallMs::parse(text).expect("time is valid"));
+        assert_eq!([at("2026-12-31T23:59:59Z"), at("2027-01-01T00:00:00Z")], [2026, 2027]);
     }
 
     #[test]

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use vatra_model::view::Summary;
-use vatra_model::{Position, RecordId};
+use vatra_model::{ChangeId, Position, RecordId, WallMs};
 
 use super::{StreamError, Subscription};
-use crate::event::{EncodedEvent, StoredEvent};
+use crate::event::{EncodedEvent, EventType, StoredEvent};
 
 /// Number of positions that a subscriber must exceed in lag before flash alerts are delivered early.
 const BACKLOG_THRESHOLD: u64 = 16;
@@ -69,6 +69,31 @@ impl Subscription {
                 self.buffer.push_front(early);
             }
         }
+    }
+
+    /// Returns a `retracted` event for a record that was erased at about the time `at`, for redelivery.
+    ///
+    /// The erased changes are no longer known, so the event's ID is derived from the record's, and its source is this
+    /// node.
+    #[must_use]
+    pub fn erasure_notice(&self, record: RecordId, is_contact: bool, at: WallMs) -> Arc<EncodedEvent> {
+        let (event_type, kind) =
+            if is_contact { (EventType::ContactRetracted, "contact") } else { (EventType::AlertRetracted, "alert") };
+        let event = StoredEvent {
+            position: self.at,
+            event_type,
+            record,
+            change: ChangeId(record.0),
+            origin: self.shared.node,
+            made_at: at,
+            received_at: at,
+            is_notice: false,
+            is_void: false,
+            summary: None,
+            earlier: [None; 2],
+            view: format!("{{\"id\":\"{record}\",\"kind\":\"{kind}\",\"shown\":false}}").into_bytes().into(),
+        };
+        Arc::new(EncodedEvent::new(&event, self.shared.store))
     }
 
     /// Returns the latest event of a record for redelivery, as a `left` event if the record no longer matches the

@@ -96,6 +96,7 @@ fn request(args: &RequestArgs, target: &Target, out: &mut Printer) -> anyhow::Re
     let node = target.dir.as_ref().map(|dir| Ok::<_, anyhow::Error>((dir, plan_node(args, dir)?))).transpose()?;
     let exists = |path: &Path| as_owner(path, || anyhow::Ok(path.exists()));
     anyhow::ensure!(!exists(&file)?, "{} already exists; nothing was written", file.display());
+    let is_new_member = !exists(&keys_dir)?;
     let keys = match &args.name {
         _ if exists(&keys_dir)? => MemberKeys::load(&keys_dir)?,
         Some(name) => MemberKeys::create(&keys_dir, args.code, name, &args.addresses, Purpose::Real)?,
@@ -111,6 +112,9 @@ fn request(args: &RequestArgs, target: &Target, out: &mut Printer) -> anyhow::Re
     if let Some((dir, plan)) = &node {
         plan.create(dir, (keys.public.code, &keys.root), input::now())?;
         keys.install_sealing_keys(dir)?;
+        if is_new_member {
+            vatra_node::config::directory::mark_new_member(dir)?;
+        }
     }
     let addresses = args.addresses.iter().map(ToString::to_string).collect();
     let name = args.name.clone().unwrap_or_else(|| keys.public.name.clone());

@@ -19,7 +19,7 @@ const FILE_BYTES_MAX: u64 = 64 * 1024;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum SinkCommand {
-    /// Add a sink. The site stores its settings and secrets, and one of the site's nodes delivers the events.
+    /// Add a sink. The site stores its settings in encrypted form, and one of the site's nodes delivers the events.
     Add(Box<AddArgs>),
     #[command(flatten)]
     Manage(ManageCommand),

@@ -54,6 +54,9 @@ pub(crate) enum ManageCommand {
     /// Pause delivery, keeping the cursor.
     Pause(SubscriptionName),
     /// Resume delivery immediately. A sink retries its dead letters first.
+    ///
+    /// Resuming a sink whose creator was revoked, or that was recovered from a backup, requires the admin role and
+    /// makes your token its creator.
     #[command(visible_alias = "redeliver")]
     Resume(SubscriptionName),
     /// Rewind the cursor to deliver past events again.
@@ -67,8 +70,14 @@ pub(crate) enum ManageCommand {
         #[arg(long, conflicts_with = "since")]
         from_start: bool,
     },
-    /// Discard a sink's dead letters.
-    Discard(SubscriptionName),
+    /// Discard a sink's dead letters, except cancellations and erasures.
+    Discard {
+        #[command(flatten)]
+        which: SubscriptionName,
+        /// Also discard cancellations and erasures. The receiver then keeps records that were withdrawn.
+        #[arg(long)]
+        withdrawals: bool,
+    },
     /// Remove a subscription or sink and its cursor.
     Remove(SubscriptionName),
 }
@@ -116,7 +125,9 @@ pub(super) fn manage(command: ManageCommand, api: &Api, out: &mut Printer) -> an
         ManageCommand::Pause(name) => (name, "/pause", None, "is paused"),
         ManageCommand::Resume(name) => (name, "/resume", None, "is resumed"),
         ManageCommand::Replay { which, since, .. } => (which, "/replay", Some(json!({"since": since})), "is rewound"),
-        ManageCommand::Discard(name) => (name, "/discard", None, "has no remaining dead letters"),
+        ManageCommand::Discard { which, withdrawals } => {
+            (which, "/discard", Some(json!({"withdrawals": withdrawals})), "has discarded its dead letters")
+        }
         ManageCommand::Remove(name) => (name, "", None, "is removed"),
     };
     let method = if verb.is_empty() { Method::DELETE } else { Method::POST };
@@ -125,6 +136,10 @@ pub(super) fn manage(command: ManageCommand, api: &Api, out: &mut Printer) -> an
         out.json(&response)?;
     } else {
         out.line(&format!("{name} {summary}"))?;
+        let kept = response["sink"]["dead_letters"].as_object().map_or(0, serde_json::Map::len);
+        if verb == "/discard" && kept > 0 {
+            print::hint(&format!("kept {kept} cancellations and erasures; use --withdrawals to discard them too"));
+        }
     }
     Ok(Exit::Success)
 }
@@ -146,6 +161,15 @@ fn table(items: &[Value], out: &mut Printer) -> anyhow::Result<()> {
             issues.push(format!("{name}: failing {}", failure(cause)));
             state = "failing";
         }
+        if sink["sealed"] == false && sink["audit"] == false {
+            issues.push(format!("{name}: created on a relay-only node, so it receives no sealed records"));
+        }
+        let creator = &sink["created_by"];
+        let creator = if sink.is_null() {
+            "-".to_owned()
+        } else {
+            format!("{}@{}", text(creator, "token"), text(creator, "node"))
+        };
         let to = if sink.is_null() {
             format!("token {}", text(item, "token"))
         } else {
@@ -153,8 +177,9 @@ fn table(items: &[Value], out: &mut Printer) -> anyhow::Result<()> {
         };
         let filter = Vec::from_iter(list(item, "filter").iter().map(flat)).join(" ");
         let filter = if sink["audit"] == true { "(audit log)".to_owned() } else { filter };
-        vec![name, to, text(sink, "tlp"), state.to_owned(), text(item, "behind"), filter]
+        let node = text(sink, "delivered_by");
+        vec![name, to, text(sink, "tlp"), state.to_owned(), text(item, "behind"), node, creator, filter]
     });
-    out.table(&["name", "receiver", "tlp", "state", "behind", "filter"], rows.collect())?;
+    out.table(&["name", "receiver", "tlp", "state", "behind", "node", "creator", "filter"], rows.collect())?;
     Ok(issues.iter().try_for_each(|issue| out.line(&print::sanitize(issue)))?)
 }

@@ -177,6 +177,7 @@ impl Tail<'_> {
                 }
             }
             "vatra.lagged" => print::warning("this client fell behind; the node is resuming from its cursor"),
+            "vatra.incomplete" => print::warning(&print::sanitize(&text(&event["data"], "reason"))),
             "vatra.reset" => {
                 let reason = event.get("data").map(|data| text(data, "reason")).unwrap_or_default();
                 let reason = print::sanitize(&reason);

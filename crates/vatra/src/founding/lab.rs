@@ -122,6 +122,7 @@ impl LabPlan {
             };
             certificates.push(plan.create(&node.dir, (keys.public.code, &keys.root), now)?);
             keys.install_sealing_keys(&node.dir)?;
+            vatra_node::config::directory::mark_new_member(&node.dir)?;
         }
         // In a full mesh, nodes discover each other from the addresses in the charter.
         if self.topology != Topology::Full {

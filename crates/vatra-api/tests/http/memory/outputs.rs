@@ -21,7 +21,12 @@ impl Subscriptions for super::Node {
         Vec::new()
     }
 
-    async fn put_subscription(&self, _: String, _: SubscriptionRequest) -> Result<NamedSubscription, ServiceError> {
+    async fn put_subscription(
+        &self,
+        _: &Caller,
+        _: String,
+        _: SubscriptionRequest,
+    ) -> Result<NamedSubscription, ServiceError> {
         no_site()
     }
 

@@ -46,6 +46,9 @@ impl Driver {
         });
         let before = self.published_to;
         outputs.into_iter().for_each(|output| self.handle_output(output));
+        // Include trailing rows that are not events, such as the parts of a large alert. Subscribers advance over them,
+        // and a cursor beyond the announced end would be rejected.
+        self.published_to = self.published_to.max(self.core.last_position());
         if self.published_to != before {
             self.shared.durable.send_replace(self.published_to);
         }

@@ -1,0 +1,49 @@
+//! The file in the node directory that holds the node's ledger of the site's state (ADR 0060).
+//!
+//! Like the fence, it is outside the store, so that restoring the store does not roll it back. Its content is a SHA-256
+//! checksum followed by the ledger, or one of two markers until the node has first run.
+
+use std::io;
+use std::path::Path;
+
+use sha2::{Digest, Sha256};
+use vatra_site::SavedLedger;
+use vatra_store::replace_file;
+
+use crate::config::read_file;
+
+const FILE: &str = "site-state";
+const BYTES_MAX: usize = 16 << 20;
+const NEW_NODE: &[u8] = b"new node\n";
+const NEW_MEMBER: &[u8] = b"new member\n";
+
+/// Records that the node in `dir` has never run, so that its first start is not mistaken for the loss of a disk.
+pub(crate) fn mark_new_node(dir: &Path) -> io::Result<()> {
+    replace_file(&dir.join(FILE), NEW_NODE)
+}
+
+/// Records that the member of the new node in `dir` has never published an alert. The node can then issue serial
+/// numbers before it has caught up with a peer.
+///
+/// # Errors
+///
+/// Fails if the node directory is not writable.
+pub fn mark_new_member(dir: &Path) -> io::Result<()> {
+    replace_file(&dir.join(FILE), NEW_MEMBER)
+}
+
+/// Reads the ledger. Without a fence, the file did not survive on this disk but was restored from a backup.
+pub(crate) fn load(dir: &Path, has_fence: bool) -> SavedLedger {
+    let file = read_file(&dir.join(FILE), BYTES_MAX).unwrap_or_default();
+    match file.split_first_chunk::<32>().filter(|(checksum, bytes)| Sha256::digest(bytes)[..] == checksum[..]) {
+        Some((_, bytes)) if has_fence => SavedLedger::Current(bytes.to_vec()),
+        Some((_, bytes)) => SavedLedger::Restored(bytes.to_vec()),
+        None if file == NEW_MEMBER => SavedLedger::NewMember,
+        None if file == NEW_NODE => SavedLedger::NewNode,
+        None => SavedLedger::Lost,
+    }
+}
+
+pub(super) fn save(dir: &Path, bytes: &[u8]) -> io::Result<()> {
+    replace_file(&dir.join(FILE), &[&Sha256::digest(bytes)[..], bytes].concat())
+}

@@ -1,0 +1,102 @@
+//! Recovery of the site's serial number counters from the replicated alerts (ADR 0060).
+//!
+//! A node that has lost the counters issues no serial number until it has caught up with the federation, and then
+//! continues after the highest one that its site has used. Every other node runs the same check on the alerts that it
+//! receives after starting, in case its whole disk was rolled back.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, PoisonError};
+use std::time::Duration;
+
+use vatra_model::view::View;
+use vatra_model::{MemberCode, Position, RecordKind, WallMs};
+use vatra_site::Command;
+
+use super::SerialNumbers;
+use crate::core::NodeCore;
+use crate::runtime::clock::wall;
+use crate::runtime::driver::DriverHandle;
+
+/// Initial and maximum interval between checks of whether the node has caught up.
+const CHECK_INTERVAL: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(2));
+/// Number of serial numbers that are skipped after a recovery. The last ones may belong to alerts that were erased, or
+/// that have not reached this node.
+const SAFETY_GAP: u64 = 100;
+
+/// Returns whether the store has every alert of `member` that the reachable nodes have.
+///
+/// If `needs_other_member` is set, the other nodes of the site do not suffice, because they may have lost their disks too.
+fn is_caught_up(core: &NodeCore, now: vatra_replica::Now, member: MemberCode, needs_other_member: bool) -> bool {
+    let replica = core.replica();
+    let is_only_member = replica.trust().charter().current().members.len() == 1;
+    if is_only_member && replica.trust().nodes().nth(1).is_none() && needs_other_member {
+        return true;
+    }
+    if !replica.has_complete_own_logs() || core.has_unprojected_entries() {
+        return false;
+    }
+    let behind = replica.status(now).behind;
+    let reaches_other_member = behind.iter().any(|(code, lag)| *code != member && lag.reachable);
+    behind.get(&member).is_none_or(|lag| lag.entries == 0)
+        && (reaches_other_member || is_only_member || !needs_other_member)
+}
+
+/// Returns the highest serial number of this site in each year, among the alerts that changed after `after`.
+fn highest_serials(node: &DriverHandle, member: MemberCode, after: Position) -> anyhow::Result<BTreeMap<u16, u64>> {
+    let records: Vec<_> = {
+        let listing = node.listing.read().unwrap_or_else(PoisonError::into_inner);
+        let own =
+            listing.all().filter(|row| (row.summary.owner, row.summary.record_kind) == (member, RecordKind::Alert));
+        own.filter(|row| row.latest > after).map(|row| row.record).collect()
+    };
+    let (snapshot, mut highest) = (node.views.reader.snapshot()?, BTreeMap::new());
+    for record in records {
+        // A corrupt record is reported when it is served, and must not keep the site from numbering alerts.
+        if let Ok(Some(View::Alert(alert))) = node.views.view(&snapshot, record)
+            && let Some((year, number)) = alert.serial.as_deref().and_then(|serial| node.serials.parse(serial))
+        {
+            let known = highest.entry(year).or_insert(number);
+            *known = number.max(*known);
+        }
+    }
+    Ok(highest)
+}
+
+/// Waits until the node has caught up, and then moves the site's counters past every replicated serial number.
+pub(super) async fn run(serials: &SerialNumbers, node: &Arc<DriverHandle>, member: MemberCode) {
+    let (site, started_at) = (&node.site, *node.durable.borrow());
+    let mut interval = CHECK_INTERVAL.0;
+    let highest = loop {
+        let is_recovering = !site.read(|state| state.knows_serials);
+        let query = node.query(move |core, now| is_caught_up(core, now, member, is_recovering));
+        if let Some(response) = query
+            && response.await == Ok(true)
+        {
+            let (node, after) = (node.clone(), if is_recovering { Position(0) } else { started_at });
+            if let Ok(Ok(highest)) = tokio::task::spawn_blocking(move || highest_serials(&node, member, after)).await {
+                break highest;
+            }
+        }
+        tokio::time::sleep(interval).await;
+        interval = (interval * 2).min(CHECK_INTERVAL.1);
+    };
+    let unaccounted = || -> BTreeMap<u16, u64> {
+        let next = site.read(|state| state.next_serials.clone());
+        let ahead = highest.iter().filter(|(year, number)| next.get(year).is_none_or(|next| *number >= next));
+        ahead.map(|(year, number)| (*year, number.saturating_add(1 + SAFETY_GAP))).collect()
+    };
+    // A sibling's alert can arrive before the lease of its number. An empty lease fetches the leader's counters.
+    while let Some((&year, _)) = unaccounted().first_key_value()
+        && site.write(Command::LeaseSerials { year, count: 0, from: 0 }).await.is_err()
+    {
+        tokio::time::sleep(CHECK_INTERVAL.1).await;
+    }
+    let recovered = unaccounted();
+    let has_lost_state = !recovered.is_empty();
+    if has_lost_state {
+        tracing::warn!(?recovered, "site had lost its serial number counters; continuing after the replicated alerts");
+    }
+    let complete_since = site.read(|state| state.complete_since);
+    site.confirm_serials(recovered, complete_since.unwrap_or(if has_lost_state { wall() } else { WallMs(0) }));
+    serials.on_confirmed(has_lost_state);
+}

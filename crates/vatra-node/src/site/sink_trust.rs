@@ -1,0 +1,366 @@
+//! Encryption and authentication of the sinks in the site's state (ADR 0061).
+//!
+//! Every node of a site can write to that state, including a relay-only node that is not trusted with sealed records.
+//! A node therefore delivers a sink only if it can verify where the sink came from:
+//!
+//! - The creating node signs the sink's name, settings and configuration, so the sink stops when that node is revoked.
+//! - The configuration is encrypted with a key derived from the member's sealing key. A tag under the same key covers
+//!   the version and the paused state, so a node without the key can neither replay nor resume a sink.
+//! - A relay-only node encrypts its sinks for itself. No other node delivers such a *local* sink, and it never receives
+//!   sealed records.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use serde::{Deserialize, Serialize};
+use vatra_model::certificate::SignedCertificate;
+use vatra_model::schema::enums::Tlp;
+use vatra_model::{Public, WallMs, codec};
+use vatra_replica::Trust;
+use vatra_seal::SettingsKey;
+use vatra_sinks::{SinkConfig, SinkKind};
+use vatra_site::{Subscription, Version};
+
+use crate::config::retired_keys::{OwnKey, own_keys};
+use crate::config::{NodeConfig, TokenConfig, TokenRole, decode_certificate};
+use crate::runtime::clock::wall;
+
+/// Domain-separation label of the creator's signature.
+const SIGNATURE_LABEL: &str = "vatra sink v1";
+/// The reason that the creating node records when it pauses a sink because of its token.
+const TOKEN_REVOKED: &str = "the token that created it was removed or lost its permissions";
+
+/// The settings of a subscription that every node of the site can read.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Settings {
+    pub(crate) filter: Vec<String>,
+    /// Name of the token that consumes the subscription, if it is not a sink.
+    pub(crate) token: Option<String>,
+    pub(crate) sink: Option<SinkSummary>,
+}
+
+impl Settings {
+    /// Decodes a subscription's settings. Settings that cannot be parsed have no token and no sink.
+    pub(crate) fn of(subscription: &Subscription) -> Settings {
+        serde_json::from_str(&subscription.settings).unwrap_or_default()
+    }
+
+    pub(crate) fn encode(&self) -> String {
+        serde_json::json!(self).to_string()
+    }
+}
+
+/// The description of a sink without its secrets.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct SinkSummary {
+    pub(crate) kind: SinkKind,
+    pub(crate) receiver: String,
+    pub(crate) tlp: Tlp,
+    /// Whether the sink receives the audit log instead of records.
+    pub(crate) audit: bool,
+    /// Whether the sink was created on a relay-only node.
+    pub(crate) is_local: bool,
+    /// Certificate of the creating node, in base64.
+    certificate: String,
+    /// Name of the creating token.
+    pub(crate) token: String,
+}
+
+/// The encrypted part of a sink.
+#[derive(Clone, Serialize, Deserialize)]
+struct Payload {
+    config: SinkConfig,
+    /// Hash of the creating token, so that a new token with the same name does not inherit the sink.
+    token_sha256: [u8; 32],
+}
+
+/// A sink that this node has decrypted and authenticated.
+pub(crate) struct OpenedSink {
+    payload: Payload,
+    /// The creator's signature, followed by the encoded payload.
+    signed: Vec<u8>,
+    /// The public sealing key under which the sink is encrypted, or `None` for a local sink.
+    key: Option<[u8; 32]>,
+    /// Whether this node has evidence that the sink was not written with a sealing key that had already been replaced.
+    pub(crate) is_trusted: bool,
+}
+
+impl OpenedSink {
+    pub(crate) fn config(&self) -> &SinkConfig {
+        &self.payload.config
+    }
+}
+
+/// This node's assessment of one version of a sink.
+pub(crate) struct Inspection {
+    pub(crate) settings: Settings,
+    /// Name of the creating node.
+    pub(crate) creator: String,
+    pub(crate) opened: Option<OpenedSink>,
+    /// The reason why no node may deliver the sink until an administrator approves it.
+    pub(crate) hold: Option<String>,
+    /// The reason why this node cannot deliver the sink, although another node might.
+    pub(crate) obstacle: Option<String>,
+    /// The time of the assessment.
+    pub(crate) at: WallMs,
+    /// This node's rank among the nodes that could deliver the sink, or 0 if it must not.
+    pub(crate) rank: u8,
+    /// Whether this node created the sink with a key that it has since rotated.
+    has_retired_creator: bool,
+    /// Whether this node created the sink with a token that is no longer valid.
+    has_revoked_token: bool,
+}
+
+/// The keys, configuration and charter against which this node writes and verifies sinks.
+pub(crate) struct SinkAuthority {
+    pub(crate) config: Arc<NodeConfig>,
+    trust: Arc<Trust>,
+    /// This node's current key, followed by its retired ones.
+    own: Arc<Vec<OwnKey>>,
+    sealing: BTreeMap<[u8; 32], SettingsKey>,
+}
+
+fn signed_bytes(name: &str, settings: &str, payload: &[u8]) -> Vec<u8> {
+    codec::encode_serde(&(name, settings, payload))
+}
+
+fn tagged_bytes(name: &str, sink: &Subscription) -> Vec<u8> {
+    codec::encode_serde(&(name, sink.version, &sink.paused, &sink.settings, &sink.secret))
+}
+
+impl SinkAuthority {
+    /// Returns whether this node has no sealing key at all.
+    pub(crate) fn is_relay(&self) -> bool {
+        self.sealing.is_empty()
+    }
+
+    /// Returns the member's current public sealing key, if this node has its secret.
+    pub(crate) fn current_key(&self) -> Option<[u8; 32]> {
+        self.trust.charter().sealing_key(self.config.member).filter(|key| self.sealing.contains_key(key))
+    }
+
+    /// Writes the settings, secret and tag of a sink that this node and `token` create. `sink` must already have its
+    /// version and paused state. Without the current sealing key, the sink is local.
+    pub(crate) fn create(
+        &self,
+        name: &str,
+        sink: &mut Subscription,
+        filter: Vec<String>,
+        config: SinkConfig,
+        token: &TokenConfig,
+    ) {
+        let payload = Payload { config, token_sha256: token.sha256 };
+        self.sign(name, sink, filter, &payload, &token.name, self.current_key());
+    }
+
+    fn sign(
+        &self,
+        name: &str,
+        sink: &mut Subscription,
+        filter: Vec<String>,
+        payload: &Payload,
+        token: &str,
+        key: Option<[u8; 32]>,
+    ) {
+        let summary = SinkSummary {
+            kind: payload.config.kind,
+            receiver: payload.config.receiver(),
+            tlp: payload.config.tlp,
+            audit: payload.config.audit,
+            is_local: key.is_none(),
+            certificate: BASE64_STANDARD.encode(self.config.certificate.encode()),
+            token: token.to_owned(),
+        };
+        sink.settings = Settings { filter, token: None, sink: Some(summary) }.encode();
+        let payload = serde_json::json!(payload).to_string().into_bytes();
+        let signature = self.config.key.secret().sign(SIGNATURE_LABEL, &signed_bytes(name, &sink.settings, &payload));
+        self.encrypt(name, sink, &[&signature[..], &payload].concat(), key);
+    }
+
+    fn encrypt(&self, name: &str, sink: &mut Subscription, signed: &[u8], key: Option<[u8; 32]>) {
+        let key = key.and_then(|key| self.sealing.get(&key)).unwrap_or(&self.own[0].settings);
+        sink.secret = key.seal(signed);
+        sink.tag = key.tag(&tagged_bytes(name, sink)).to_vec();
+    }
+
+    /// Authenticates a new version or paused state of a sink that keeps its creator. Moves it to the current sealing key.
+    pub(crate) fn authenticate(&self, name: &str, sink: &mut Subscription, opened: &OpenedSink) {
+        if let Some(key) = opened.key {
+            self.encrypt(name, sink, &opened.signed, self.current_key().or(Some(key)));
+        }
+    }
+
+    /// Returns the automatic change that `sink` needs after its token was revoked or a key was rotated, if any.
+    pub(crate) fn revision(&self, name: &str, sink: &Subscription, inspection: &Inspection) -> Option<Subscription> {
+        let opened = inspection.opened.as_ref().filter(|opened| opened.is_trusted && !sink.is_unconfirmed)?;
+        let key = opened.key.map(|key| self.current_key().unwrap_or(key));
+        let must_pause = inspection.has_revoked_token && sink.paused.as_deref() != Some(TOKEN_REVOKED);
+        if !must_pause && !inspection.has_retired_creator && key == opened.key {
+            return None;
+        }
+        let mut revised = Subscription { version: sink.version.revised(), ..sink.clone() };
+        if must_pause {
+            revised.paused = Some(TOKEN_REVOKED.to_owned());
+        }
+        match inspection.settings.sink.as_ref().filter(|_| inspection.has_retired_creator) {
+            Some(summary) => {
+                self.sign(name, &mut revised, inspection.settings.filter.clone(), &opened.payload, &summary.token, key);
+            }
+            None => self.authenticate(name, &mut revised, opened),
+        }
+        Some(revised)
+    }
+
+    fn open(
+        &self,
+        name: &str,
+        sink: &Subscription,
+        summary: &SinkSummary,
+        creator: &SignedCertificate,
+    ) -> Result<OpenedSink, String> {
+        let creator = creator.certificate();
+        let own = self.own.iter().find(|own| own.key == creator.key);
+        let (key, signed) = if summary.is_local {
+            let own = own.ok_or_else(|| format!("only the relay-only node {} can deliver it", creator.node))?;
+            (None, own.settings.open(&sink.secret).ok())
+        } else if self.is_relay() {
+            return Err("this node has no sealing key".to_owned());
+        } else {
+            let tagged = tagged_bytes(name, sink);
+            let (public, key) = self
+                .sealing
+                .iter()
+                .find(|(_, key)| key.verifies(&tagged, &sink.tag))
+                .ok_or("it was not written with any sealing key that this node has")?;
+            (Some(*public), key.open(&sink.secret).ok())
+        };
+        let verify = |signed: Vec<u8>| {
+            let (signature, payload) = signed.split_first_chunk()?;
+            let bytes = signed_bytes(name, &sink.settings, payload);
+            Public::new(&creator.key.0).ok()?.verify(SIGNATURE_LABEL, &bytes, signature).ok()?;
+            let payload: Payload = serde_json::from_slice(payload).ok()?;
+            let is_current = key == self.trust.charter().sealing_key(self.config.member);
+            Some(OpenedSink { payload, signed, key, is_trusted: is_current || own.is_some() })
+        };
+        signed.and_then(verify).ok_or_else(|| "its settings are not authentic".to_owned())
+    }
+
+    /// Assesses `sink`. `was_trusted` states whether this node trusted the same version before the sealing key changed.
+    fn inspect(&self, name: &str, sink: &Subscription, was_trusted: bool) -> Inspection {
+        let mut inspection = Inspection {
+            settings: Settings::of(sink),
+            creator: String::new(),
+            opened: None,
+            hold: None,
+            obstacle: Some("its settings cannot be read by this version".to_owned()),
+            at: wall(),
+            rank: 0,
+            has_retired_creator: false,
+            has_revoked_token: false,
+        };
+        let Some(summary) = &inspection.settings.sink else { return inspection };
+        let Ok(certificate) = decode_certificate(&summary.certificate) else { return inspection };
+        let (creator, charter) = (certificate.certificate(), self.trust.charter());
+        let own = self.own.iter().position(|own| own.key == creator.key);
+        inspection.creator.clone_from(&creator.node);
+        inspection.has_retired_creator = own > Some(0);
+        match self.open(name, sink, summary, &certificate) {
+            Ok(mut opened) => {
+                opened.is_trusted |= was_trusted;
+                let is_creator = |token: &TokenConfig| {
+                    (&token.name, token.sha256) == (&summary.token, opened.payload.token_sha256)
+                        && token.role == TokenRole::Admin
+                        && token.tlp >= opened.config().tlp
+                };
+                inspection.has_revoked_token = own.is_some() && !self.config.api.tokens.iter().any(is_creator);
+                inspection.obstacle = self.obstacle(&opened);
+                inspection.opened = Some(opened);
+            }
+            Err(reason) => inspection.obstacle = Some(reason),
+        }
+        let is_admitted = (creator.member, &creator.site) == (self.config.member, &self.config.site)
+            && charter.admit(&certificate).is_ok();
+        inspection.hold = if !is_admitted && !inspection.has_retired_creator {
+            Some(format!("the key of node {}, which created it, was revoked", creator.node))
+        } else if inspection.has_revoked_token || sink.paused.as_deref() == Some(TOKEN_REVOKED) {
+            Some(TOKEN_REVOKED.to_owned())
+        } else {
+            sink.is_unconfirmed.then(|| "it was recovered from a backup, and may have been removed since".to_owned())
+        };
+        if inspection.hold.is_none() && inspection.obstacle.is_none() && sink.paused.is_none() {
+            // A node that lacks the current key can deliver only the older sealed records, so it is the last resort.
+            inspection.rank = if self.current_key().is_some() { 2 } else { 1 };
+        }
+        inspection
+    }
+
+    fn obstacle(&self, opened: &OpenedSink) -> Option<String> {
+        if self.trust.charter().admit(&self.config.certificate).is_err() {
+            return Some("this node's key is revoked".to_owned());
+        }
+        if !opened.is_trusted {
+            return Some("it was written with a sealing key that has been replaced".to_owned());
+        }
+        let allowed = self.config.allowed_destinations.as_ref()?;
+        opened.config().check_destinations(allowed).err().map(|error| format!("{} {}", error.field, error.problem))
+    }
+}
+
+/// Cache of the node's [`SinkAuthority`] and of its inspections, which involve two signature checks each.
+pub(crate) struct SinkInspector {
+    own: Arc<Vec<OwnKey>>,
+    authority: Mutex<Option<Arc<SinkAuthority>>>,
+    inspections: Mutex<BTreeMap<String, CachedInspection>>,
+}
+
+struct CachedInspection {
+    authority: Arc<SinkAuthority>,
+    /// The inspected sink, without its position and report.
+    sink: (Version, bool, Option<String>, Vec<u8>, Vec<u8>, String),
+    inspection: Arc<Inspection>,
+}
+
+impl SinkInspector {
+    pub(crate) fn new(config: &NodeConfig) -> SinkInspector {
+        let own = Arc::new(own_keys(&config.dir, &config.key));
+        SinkInspector { own, authority: Mutex::default(), inspections: Mutex::default() }
+    }
+
+    /// Returns the authority for the given configuration and charter.
+    pub(crate) fn authority(&self, config: Arc<NodeConfig>, trust: Arc<Trust>) -> Arc<SinkAuthority> {
+        let mut cached = self.authority.lock().unwrap_or_else(PoisonError::into_inner);
+        cached.take_if(|known| !Arc::ptr_eq(&known.config, &config) || !Arc::ptr_eq(&known.trust, &trust));
+        let new = || {
+            let sealing = config.sealing.keys.settings_keys().collect();
+            Arc::new(SinkAuthority { config, trust, own: self.own.clone(), sealing })
+        };
+        cached.get_or_insert_with(new).clone()
+    }
+
+    /// Returns this node's assessment of `sink`.
+    pub(crate) fn inspect(&self, authority: &Arc<SinkAuthority>, name: &str, sink: &Subscription) -> Arc<Inspection> {
+        let mut inspections = self.inspections.lock().unwrap_or_else(PoisonError::into_inner);
+        let Subscription { version, is_unconfirmed, paused, secret, tag, settings, .. } = sink;
+        let key = (*version, *is_unconfirmed, paused.clone(), secret.clone(), tag.clone(), settings.clone());
+        let known = inspections.get(name).filter(|known| known.sink == key);
+        if let Some(known) = known.filter(|known| Arc::ptr_eq(&known.authority, authority)) {
+            return known.inspection.clone();
+        }
+        let was_trusted =
+            known.and_then(|known| known.inspection.opened.as_ref()).is_some_and(|opened| opened.is_trusted);
+        let inspection = Arc::new(authority.inspect(name, sink, was_trusted));
+        let cached = CachedInspection { authority: authority.clone(), sink: key, inspection: inspection.clone() };
+        inspections.insert(name.to_owned(), cached);
+        inspection
+    }
+
+    /// Drops the decrypted settings of the sinks for which `exists` returns `false`.
+    pub(crate) fn retain(&self, exists: impl Fn(&str) -> bool) {
+        self.inspections.lock().unwrap_or_else(PoisonError::into_inner).retain(|name, _| exists(name));
+    }
+}
+
+#[cfg(test)]
+mod tests;

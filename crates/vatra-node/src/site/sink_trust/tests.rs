@@ -1,0 +1,123 @@
+//! Tests of what a node accepts from a sibling that writes arbitrary sinks into the site's state.
+
+use serde_json::json;
+use vatra_model::charter::Charter;
+use vatra_seal::{SealingKeys, public_key};
+
+use super::*;
+use crate::config::directory::NodePlan;
+use crate::config::keys::{Key, KeyKind, Purpose};
+use crate::config::{EngineKind, PeerSource};
+use crate::testing;
+
+const OLD_KEY: [u8; 32] = [7; 32];
+const NEW_KEY: [u8; 32] = [8; 32];
+
+/// A site whose member's current sealing key is `NEW_KEY`.
+struct TestSite {
+    lab: tempfile::TempDir,
+    root: Key,
+    charter: Charter,
+}
+
+impl TestSite {
+    fn new() -> TestSite {
+        let lab = tempfile::tempdir().unwrap();
+        let dirs = testing::lab(lab.path(), &["UA"], 4100, PeerSource::Charter);
+        let root = Key::load(&testing::root_key(lab.path(), "ua"), KeyKind::Root).unwrap();
+        let NodeConfig { mut charter, member, .. } = NodeConfig::load(&dirs[0]).unwrap();
+        charter.rekey(member, public_key(&NEW_KEY), &root.secret(), WallMs(1)).unwrap();
+        TestSite { lab, root, charter }
+    }
+
+    fn node(&self, name: &str, keys: &[[u8; 32]]) -> SinkAuthority {
+        let plan = NodePlan {
+            site: "ua".into(),
+            node: name.into(),
+            mesh: "127.0.0.1:4100".parse().unwrap(),
+            api: "127.0.0.1:4101".parse().unwrap(),
+            peers: PeerSource::Charter,
+            charter: Some(self.charter.encode()),
+            purpose: Purpose::Lab,
+            engine: EngineKind::Memory,
+        };
+        let dir = self.lab.path().join(name);
+        plan.create(&dir, ("UA".parse().unwrap(), &self.root), WallMs(1)).unwrap();
+        let config = NodeConfig::load(&dir).unwrap();
+        SinkAuthority {
+            own: Arc::new(own_keys(&dir, &config.key)),
+            config: Arc::new(config),
+            trust: Arc::new(Trust::new(self.charter.clone())),
+            sealing: SealingKeys::new(keys).settings_keys().collect(),
+        }
+    }
+}
+
+/// Returns a TLP:RED sink that `node` has written under the sealing key `key`, without any check.
+fn sink(node: &SinkAuthority, key: Option<[u8; 32]>) -> Subscription {
+    let config = json!({"kind": "webhook", "url": "https://soar.example/MARKER", "tlp": "red", "secrets": ["MARKER"]});
+    let token = &node.config.api.tokens[0];
+    let payload = Payload { config: serde_json::from_value(config).unwrap(), token_sha256: token.sha256 };
+    let mut sink = Subscription { version: Version::after(0, WallMs(5)), ..Subscription::default() };
+    node.sign("soar", &mut sink, Vec::new(), &payload, &token.name, key.map(|key| public_key(&key)));
+    sink
+}
+
+#[test]
+fn only_nodes_with_the_sealing_key_read_and_deliver_a_sink() {
+    let site = TestSite::new();
+    let (first, second, relay) = (site.node("a", &[NEW_KEY]), site.node("b", &[NEW_KEY]), site.node("relay", &[]));
+    let sink = sink(&first, Some(NEW_KEY));
+    assert_eq!([&first, &second, &relay].map(|node| node.inspect("soar", &sink, false).rank), [2, 2, 0]);
+    assert!(!codec::encode_serde(&sink).windows(6).any(|window| window == b"MARKER"));
+}
+
+#[test]
+fn sink_written_or_altered_without_the_sealing_key_is_not_delivered() {
+    let site = TestSite::new();
+    let (reader, relay) = (site.node("a", &[NEW_KEY]), site.node("relay", &[]));
+    let genuine = sink(&reader, Some(NEW_KEY));
+    let mut paused = Subscription { paused: Some("by admin".into()), ..genuine.clone() };
+    reader.authenticate("soar", &mut paused, reader.inspect("soar", &genuine, false).opened.as_ref().unwrap());
+    assert!(reader.inspect("soar", &paused, false).opened.is_some());
+    let forgeries = [
+        ("created as a local sink", sink(&relay, None)),
+        ("created with another key", sink(&relay, Some(NEW_KEY))),
+        ("replayed after its removal", Subscription { version: Version::after(9, WallMs(9)), ..genuine.clone() }),
+        ("resumed", Subscription { paused: None, ..paused }),
+        (
+            "given a filter",
+            Subscription { settings: genuine.settings.replace("[]", r#"["tlp=red"]"#), ..genuine.clone() },
+        ),
+        (
+            "marked as local",
+            Subscription { settings: genuine.settings.replace(r#"local":false"#, r#"local":true"#), ..genuine.clone() },
+        ),
+    ];
+    for (description, forged) in forgeries {
+        assert_eq!(reader.inspect("soar", &forged, false).rank, 0, "{description}");
+    }
+    assert_eq!(reader.inspect("other", &genuine, false).rank, 0, "renamed");
+}
+
+#[test]
+fn reading_node_cannot_name_another_node_as_creator() {
+    let site = TestSite::new();
+    let (honest, mut thief) = (site.node("a", &[NEW_KEY]), site.node("b", &[NEW_KEY]));
+    Arc::make_mut(&mut thief.config).certificate = honest.config.certificate.clone();
+    assert!(honest.inspect("soar", &sink(&thief, Some(NEW_KEY)), false).opened.is_none());
+}
+
+#[test]
+fn replaced_sealing_key_authorises_no_new_sink() {
+    let site = TestSite::new();
+    let (reader, demoted) = (site.node("a", &[OLD_KEY, NEW_KEY]), site.node("b", &[OLD_KEY]));
+    let sink = sink(&demoted, Some(OLD_KEY));
+    let unknown = reader.inspect("soar", &sink, false);
+    assert!(unknown.rank == 0 && reader.revision("soar", &sink, &unknown).is_none());
+
+    // A sink that the node accepted before the key was replaced moves to the new key.
+    let moved = reader.revision("soar", &sink, &reader.inspect("soar", &sink, true)).unwrap();
+    assert_eq!(site.node("c", &[NEW_KEY]).inspect("soar", &moved, false).rank, 2);
+    assert!(demoted.inspect("soar", &moved, true).opened.is_none());
+}

@@ -1,0 +1,174 @@
+//! Selection of the node that delivers each sink (ADR 0061).
+//!
+//! Not every node can deliver every sink, and delivery must continue without a quorum, so Raft does not decide this.
+//! Each node polls its siblings for their offers, and the best offer wins. An offer includes the version of the sink,
+//! so a node also learns that its own copy is outdated before its Raft log has caught up.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, timeout};
+use vatra_model::NodeKey;
+
+use crate::messages::{Request, Response};
+use crate::site::Shared;
+use crate::state::{SUBSCRIPTIONS_MAX, Version};
+
+/// Interval between polls, and the timeout of each.
+const POLL_INTERVAL: Duration = Duration::from_millis(400);
+/// Time without a response after which a sibling's offers are disregarded.
+const OFFER_LIFETIME: Duration = Duration::from_secs(3);
+/// Time for which a node waits for a preferred sibling to evaluate a new version of a sink.
+const EVALUATION_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time for which a starting node waits for its siblings before it delivers on the basis of its own state.
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The node that delivers a sink.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Deliverer {
+    /// This node.
+    Me,
+    /// Another node of the site.
+    Sibling(NodeKey),
+    /// No reachable node is able to deliver the sink.
+    Nobody,
+    /// A sibling has a newer version of the sink, or has removed it. This node must not deliver its own version.
+    Outdated,
+    /// The offers of some siblings are still pending.
+    Undecided,
+}
+
+/// A node's version of a sink, and its ability to deliver that version.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Offer {
+    version: Version,
+    /// The node's rank for this sink, or `None` if it has not evaluated this version yet.
+    rank: Option<u8>,
+}
+
+/// The offers of one node.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Offers {
+    sinks: BTreeMap<String, Offer>,
+    /// The last Raft term in which the node was the leader. Among nodes of equal rank, the latest leader is preferred,
+    /// because Raft detects its failure within a second.
+    led_term: u64,
+}
+
+#[derive(Debug, Default)]
+struct Polls {
+    /// This node's offers, each with the time at which it first evaluated that version.
+    own: BTreeMap<String, (Offer, Instant)>,
+    led_term: u64,
+    siblings: BTreeMap<NodeKey, (Offers, Instant)>,
+    /// Whether this node has heard from enough siblings since it started, or has stopped waiting for them.
+    is_ready: bool,
+}
+
+/// The offers of this node and of its siblings.
+#[derive(Debug, Default)]
+pub(crate) struct Election {
+    polls: Mutex<Polls>,
+    /// A notification that a poll has completed.
+    pub(crate) polled: watch::Sender<()>,
+}
+
+impl Election {
+    fn polls(&self) -> MutexGuard<'_, Polls> {
+        self.polls.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn set_led_term(&self, term: u64) {
+        self.polls().led_term = term;
+    }
+
+    pub(crate) fn set_ranks(&self, ranks: BTreeMap<String, (Version, u8)>) {
+        let mut polls = self.polls();
+        let offers = ranks.into_iter().map(|(name, (version, rank))| {
+            let known = polls.own.get(&name).filter(|(offer, _)| offer.version == version);
+            let since = known.map_or_else(Instant::now, |(_, since)| *since);
+            (name, (Offer { version, rank: Some(rank) }, since))
+        });
+        polls.own = offers.collect();
+    }
+
+    /// Returns this node's offers for the sinks that a sibling asked about.
+    pub(crate) fn offers(&self, shared: &Shared, mut names: Vec<String>) -> Offers {
+        names.truncate(SUBSCRIPTIONS_MAX);
+        let polls = self.polls();
+        let offer = |name: String| {
+            let version = shared.ledger.read(|state| state.version(&name));
+            let own = polls.own.get(&name).filter(|(offer, _)| offer.version == version);
+            (name, own.map_or(Offer { version, rank: None }, |(offer, _)| *offer))
+        };
+        Offers { sinks: names.into_iter().map(offer).collect(), led_term: polls.led_term }
+    }
+
+    pub(crate) fn deliverer(&self, me: NodeKey, name: &str) -> Deliverer {
+        let polls = self.polls();
+        let Some((own, since)) = polls.own.get(name).filter(|_| polls.is_ready) else { return Deliverer::Undecided };
+        let own_bid = (own.rank.unwrap_or(0), polls.led_term, Reverse(me));
+        let (mut best, mut is_pending) = (own_bid, false);
+        for (key, (offers, _)) in polls.siblings.iter().filter(|(_, (_, at))| at.elapsed() < OFFER_LIFETIME) {
+            let offer = offers.sinks.get(name).copied().unwrap_or_default();
+            if offer.version > own.version {
+                return Deliverer::Outdated;
+            }
+            match offer.rank.filter(|_| offer.version == own.version) {
+                Some(rank) => best = best.max((rank, offers.led_term, Reverse(*key))),
+                None => is_pending |= own_bid.0 == 0 || (own_bid.0, offers.led_term, Reverse(*key)) > own_bid,
+            }
+        }
+        match best {
+            (1.., _, Reverse(key)) if key != me => Deliverer::Sibling(key),
+            _ if is_pending && since.elapsed() < EVALUATION_TIMEOUT => Deliverer::Undecided,
+            (0, ..) => Deliverer::Nobody,
+            _ => Deliverer::Me,
+        }
+    }
+}
+
+/// Polls the siblings for their offers while the site has sinks. Never returns.
+pub(crate) async fn poll_siblings(shared: Arc<Shared>) {
+    let (started, mut changes) = (Instant::now(), shared.ledger.subscriptions.subscribe());
+    loop {
+        let names: Vec<String> = shared.ledger.read(|state| {
+            state.subscriptions.iter().filter(|(_, known)| known.is_sink()).map(|(name, _)| name.clone()).collect()
+        });
+        if names.is_empty() {
+            // The sender lives as long as `shared`.
+            let _ = changes.changed().await;
+            continue;
+        }
+        let (siblings, mut calls) = (shared.host.siblings(), JoinSet::new());
+        for key in siblings.iter().filter(|sibling| sibling.is_linked).map(|sibling| sibling.key) {
+            let (rpc, request) = (shared.rpc.clone(), Request::Offers(names.clone()));
+            calls.spawn(async move { (key, rpc.call(key, request, POLL_INTERVAL).await) });
+        }
+        let asked = calls.len();
+        let mut heard = vec![shared.me];
+        while let Some(response) = calls.join_next().await {
+            if let Ok((key, Some(Response::Offers(offers)))) = response {
+                heard.push(key);
+                shared.election.polls().siblings.insert(key, (offers, Instant::now()));
+            }
+        }
+        // Every committed removal is known to a majority of the voters.
+        let voters: Vec<NodeKey> =
+            shared.members().into_iter().filter(|(_, votes)| *votes).map(|(key, _)| key).collect();
+        let has_majority = voters.iter().filter(|voter| heard.contains(voter)).count() * 2 > voters.len();
+        {
+            let mut polls = shared.election.polls();
+            polls.siblings.retain(|key, _| siblings.iter().any(|sibling| sibling.key == *key && sibling.is_linked));
+            polls.is_ready |= (has_majority && heard.len() > asked) || started.elapsed() >= STARTUP_TIMEOUT;
+        }
+        shared.election.polled.send_replace(());
+        // Poll again after either a change or the interval.
+        let _ = timeout(POLL_INTERVAL, changes.changed()).await;
+    }
+}

@@ -1,0 +1,146 @@
+//! The ledger: the merge of every site state that this node has seen, saved outside the store (ADR 0060).
+//!
+//! The node reads the site's state from its ledger, so its view never moves backwards, whatever happens to the Raft
+//! group or to the store. Where the ledger is ahead of the group, the supervisor proposes the difference.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, PoisonError, RwLock};
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+use vatra_model::{WallMs, codec};
+
+use crate::site::Host;
+use crate::state::{Changes, SiteState};
+
+/// Interval at which the ledger is saved if only cursors have advanced.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(30);
+/// Delay before a failed save is retried.
+const RETRY_DELAY: Duration = Duration::from_secs(5);
+
+/// The ledger that a node finds at startup.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum SavedLedger {
+    /// The node has never run, and belongs to a member that has never published an alert.
+    NewMember,
+    /// The node has never run, but its site may have.
+    NewNode,
+    /// The bytes that the node last passed to [`Host::save_ledger`].
+    Current(Vec<u8>),
+    /// Bytes from an earlier call to [`Host::save_ledger`], restored from a backup of unknown age.
+    Restored(Vec<u8>),
+    /// The ledger is missing or corrupt.
+    Lost,
+}
+
+/// The in-memory ledger and its change notifications.
+#[derive(Debug, Default)]
+pub(crate) struct Ledger {
+    state: RwLock<SiteState>,
+    /// A counter that increases whenever the claims have changed.
+    pub(crate) claims: watch::Sender<u64>,
+    /// A notification that a subscription was added, removed or given a new version.
+    pub(crate) subscriptions: watch::Sender<()>,
+    /// Number of changes that must be saved promptly.
+    changed: watch::Sender<u64>,
+    /// The value of `changed` at the last attempt to save.
+    saved: watch::Sender<u64>,
+    /// Whether a cursor has advanced since the last save.
+    has_progress: AtomicBool,
+}
+
+impl Ledger {
+    pub(crate) fn read<T>(&self, read: impl FnOnce(&SiteState) -> T) -> T {
+        read(&self.state.read().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Returns a counter that increases with every change except the progress of a subscription.
+    pub(crate) fn change_count(&self) -> u64 {
+        *self.changed.borrow()
+    }
+
+    pub(crate) fn merge(&self, other: &SiteState) -> Changes {
+        let changes = self.state.write().unwrap_or_else(PoisonError::into_inner).merge(other);
+        self.has_progress.fetch_or(changes.progress, Ordering::Relaxed);
+        if changes.counters || changes.claims || changes.definitions {
+            self.changed.send_modify(|count| *count += 1);
+        }
+        if changes.definitions {
+            self.subscriptions.send_replace(());
+        }
+        if changes.claims {
+            self.claims.send_modify(|count| *count += 1);
+        }
+        changes
+    }
+
+    /// Waits until the changes so far have been saved, or saving them has failed.
+    pub(crate) async fn flushed(&self) {
+        let wanted = self.change_count();
+        // The sender is a field of `self`, so the channel cannot close.
+        let _ = self.saved.subscribe().wait_for(|saved| *saved >= wanted).await;
+    }
+
+    /// Saves the ledger whenever it changes. Never returns.
+    pub(crate) async fn keep_saved(self: Arc<Self>, host: Arc<dyn Host>) {
+        let (mut changed, mut is_failing) = (self.changed.subscribe(), false);
+        loop {
+            let count = *changed.borrow_and_update();
+            let result = self.save(&host).await;
+            self.saved.send_replace(count);
+            if let Err(error) = &result
+                && !is_failing
+            {
+                tracing::error!(error, "failed to save the site's state outside the store; retrying");
+            }
+            is_failing = result.is_err();
+            if is_failing {
+                // Release the waiters, because their changes are durable in the Raft log.
+                self.saved.send_replace(u64::MAX);
+                sleep(RETRY_DELAY).await;
+                continue;
+            }
+            while timeout(PROGRESS_INTERVAL, changed.changed()).await.is_err()
+                && !self.has_progress.load(Ordering::Relaxed)
+            {}
+        }
+    }
+
+    async fn save(&self, host: &Arc<dyn Host>) -> Result<(), String> {
+        self.has_progress.store(false, Ordering::Relaxed);
+        let (host, bytes) = (host.clone(), self.read(codec::encode_serde));
+        tokio::task::spawn_blocking(move || host.save_ledger(&bytes)).await.map_err(|error| error.to_string())?
+    }
+
+    /// Schedules a save if a cursor has advanced, so that [`Ledger::flushed`] covers it.
+    pub(crate) fn save_progress(&self) {
+        if self.has_progress.load(Ordering::Relaxed) {
+            self.changed.send_modify(|count| *count += 1);
+        }
+    }
+}
+
+/// Builds the initial ledger from the saved one and from the state in the store.
+///
+/// `is_store_current` states whether the store has been in continuous use, rather than restored, cloned or replaced.
+pub(crate) fn initial_state(saved: SavedLedger, stored: SiteState, is_store_current: bool, now: WallMs) -> SiteState {
+    let decode = |bytes: &[u8]| codec::decode_serde::<SiteState>(bytes, "the site's state").ok();
+    let known = match saved {
+        SavedLedger::NewMember => Some(SiteState::of_new_member()),
+        SavedLedger::NewNode => Some(SiteState::default()),
+        SavedLedger::Current(bytes) => decode(&bytes),
+        SavedLedger::Restored(bytes) => decode(&bytes).map(SiteState::into_unconfirmed),
+        SavedLedger::Lost => None,
+    };
+    let is_lost = known.is_none() && !is_store_current;
+    let mut state = known.unwrap_or_default();
+    if is_store_current {
+        state.merge(&stored);
+    } else {
+        let mut stored = stored.into_unconfirmed();
+        stored.complete_since = is_lost.then_some(now);
+        state.merge(&stored);
+    }
+    state
+}

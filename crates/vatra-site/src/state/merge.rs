@@ -1,0 +1,226 @@
+//! Merging of site states as a state-based CRDT (ADR 0060).
+//!
+//! Raft orders the commands within one group, but a site outlives its groups: nodes are restored, disks are replaced,
+//! and groups that were created separately meet. Every item therefore has a version, and a merge keeps the higher one.
+//! An old copy of the state can be merged at any time without undoing anything.
+
+use vatra_model::{RecordId, WallMs};
+
+use super::{
+    CLAIMS_MAX, Claim, Command, REMOVED_MAX, SUBSCRIPTIONS_MAX, SiteState, StreamPosition, Subscription, Version,
+};
+
+/// The part of the state that a command can change.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Scope {
+    /// Only the serial numbers and other counters.
+    Counters,
+    Claim(RecordId),
+    Subscription(String),
+    All,
+}
+
+impl Command {
+    pub(crate) fn scope(&self) -> Scope {
+        match self {
+            Command::Found { .. } | Command::LeaseSerials { .. } => Scope::Counters,
+            Command::Claim { alert, .. } | Command::Release { alert, .. } => Scope::Claim(*alert),
+            Command::Put { name, .. }
+            | Command::Remove { name, .. }
+            | Command::Acknowledge { name, .. }
+            | Command::Read { name } => Scope::Subscription(name.clone()),
+            Command::Merge(_) => Scope::All,
+        }
+    }
+}
+
+/// The kinds of item that a merge has changed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Changes {
+    pub(crate) counters: bool,
+    pub(crate) claims: bool,
+    /// A subscription was added, removed, confirmed or given a new version.
+    pub(crate) definitions: bool,
+    /// The position or report of a subscription has advanced.
+    pub(crate) progress: bool,
+    /// The secret of a sink was removed or replaced.
+    pub(crate) secrets: bool,
+}
+
+impl Subscription {
+    /// Returns the versioned fields, in order of precedence. The version decides, and the rest breaks ties.
+    pub(super) fn definition(&self) -> (Version, Option<&str>, [&[u8]; 3], Option<&str>) {
+        (
+            self.version,
+            self.paused.as_deref(),
+            [self.settings.as_bytes(), &self.secret, &self.tag],
+            self.client.as_deref(),
+        )
+    }
+
+    /// Returns the fields that acknowledgements change, in order of precedence.
+    fn progress(&self) -> (u64, &StreamPosition, &str) {
+        (self.acknowledgements, &self.place, &self.report)
+    }
+}
+
+impl Claim {
+    /// Returns the fields in order of precedence: a later claim wins, then a release, then a renewal.
+    fn precedence(&self) -> (u64, bool, WallMs, &str, &str, WallMs) {
+        (self.token, self.is_released, self.until, &self.by, &self.node, self.since)
+    }
+}
+
+impl SiteState {
+    /// Merges `other` into this state, keeping the newer version of every item. The identity of the group is not merged.
+    ///
+    /// The merge is commutative, associative and idempotent, as long as no collection reaches its bound.
+    pub(crate) fn merge(&mut self, other: &SiteState) -> Changes {
+        let mut changes = Changes::default();
+        let counters = self.fragment(&Scope::Counters);
+        for (year, next) in &other.next_serials {
+            let known = self.next_serials.entry(*year).or_insert(*next);
+            *known = (*known).max(*next);
+        }
+        self.knows_serials |= other.knows_serials;
+        self.complete_since = self.complete_since.into_iter().chain(other.complete_since).min();
+        self.last_token = self.last_token.max(other.last_token);
+        for (alert, claim) in &other.claims {
+            changes.claims |= self.merge_claim(*alert, claim);
+        }
+        for (name, generation) in &other.removed {
+            if self.version(name).generation < *generation && self.is_remembered(name, *generation) {
+                changes.definitions = true;
+                changes.secrets |= self.subscriptions.get(name).is_some_and(Subscription::is_sink);
+                self.merge_tombstone(name, *generation);
+            }
+        }
+        for (name, subscription) in &other.subscriptions {
+            self.merge_subscription(name, subscription, &mut changes);
+        }
+        self.evicted_to = self.evicted_to.max(other.evicted_to);
+        changes.counters = counters != self.fragment(&Scope::Counters);
+        changes
+    }
+
+    /// Returns `false` for a tombstone that would be evicted again at once.
+    fn is_remembered(&self, name: &str, generation: u64) -> bool {
+        generation > self.evicted_to || self.subscriptions.contains_key(name)
+    }
+
+    pub(super) fn merge_claim(&mut self, alert: RecordId, claim: &Claim) -> bool {
+        if self.claims.get(&alert).is_some_and(|known| known.precedence() >= claim.precedence()) {
+            return false;
+        }
+        self.last_token = self.last_token.max(claim.token);
+        self.claims.insert(alert, claim.clone());
+        if self.claims.len() > CLAIMS_MAX {
+            let oldest = self.claims.iter().min_by_key(|(_, claim)| (!claim.is_released, claim.until));
+            oldest.map(|(alert, _)| *alert).and_then(|alert| self.claims.remove(&alert));
+        }
+        self.claims.contains_key(&alert)
+    }
+
+    pub(super) fn merge_tombstone(&mut self, name: &str, generation: u64) {
+        self.subscriptions.remove(name);
+        self.removed.insert(name.to_owned(), generation);
+        if self.removed.len() > REMOVED_MAX {
+            self.evicted_to = self.evicted_to.max(self.removed.values().copied().min().unwrap_or(0));
+            self.removed.retain(|_, generation| *generation > self.evicted_to);
+        }
+    }
+
+    fn merge_subscription(&mut self, name: &str, other: &Subscription, changes: &mut Changes) {
+        // The tombstone of such an old subscription may have been evicted, so no copy of it proves that it exists.
+        let is_ancient = other.version.generation <= self.evicted_to;
+        let Some(known) = self.subscriptions.get_mut(name) else {
+            let is_removed = self.removed.get(name) > Some(&other.version.generation);
+            if !is_removed && self.subscriptions.len() < SUBSCRIPTIONS_MAX {
+                self.removed.remove(name);
+                let new = Subscription { is_unconfirmed: other.is_unconfirmed || is_ancient, ..other.clone() };
+                self.subscriptions.insert(name.to_owned(), new);
+                changes.definitions = true;
+            }
+            return;
+        };
+        if other.version.generation < known.version.generation {
+            return;
+        }
+        let mut merged = if other.definition() > known.definition() { other.clone() } else { known.clone() };
+        if other.version.generation == known.version.generation {
+            merged.is_unconfirmed = match is_ancient {
+                true => known.is_unconfirmed || other.is_unconfirmed,
+                false => known.is_unconfirmed && other.is_unconfirmed,
+            };
+            let ahead = if other.progress() > known.progress() { other } else { &*known };
+            merged.acknowledgements = ahead.acknowledgements;
+            (merged.place, merged.report) = (ahead.place.clone(), ahead.report.clone());
+        }
+        changes.definitions |=
+            (merged.definition(), merged.is_unconfirmed) != (known.definition(), known.is_unconfirmed);
+        changes.progress |= merged.progress() != known.progress();
+        changes.secrets |= known.is_sink() && merged.secret != known.secret;
+        *known = merged;
+    }
+
+    /// Returns the counters and the items in `scope`, as a state that can be merged.
+    pub(crate) fn fragment(&self, scope: &Scope) -> SiteState {
+        let mut fragment = SiteState {
+            next_serials: self.next_serials.clone(),
+            knows_serials: self.knows_serials,
+            complete_since: self.complete_since,
+            evicted_to: self.evicted_to,
+            last_token: self.last_token,
+            ..SiteState::default()
+        };
+        match scope {
+            Scope::Counters => {}
+            Scope::Claim(alert) => fragment.claims.extend(self.claims.get(alert).map(|claim| (*alert, claim.clone()))),
+            Scope::Subscription(name) => {
+                fragment.subscriptions.extend(self.subscriptions.get(name).map(|known| (name.clone(), known.clone())));
+                fragment.removed.extend(self.removed.get(name).map(|generation| (name.clone(), *generation)));
+            }
+            Scope::All => return SiteState { founded: None, ..self.clone() },
+        }
+        fragment
+    }
+
+    /// Like [`SiteState::fragment`], but for a receiver that may not have the other subscriptions yet. It omits the
+    /// eviction of tombstones, which would make the receiver distrust the older ones when they arrive.
+    pub(crate) fn excerpt(&self, scope: &Scope) -> SiteState {
+        SiteState { evicted_to: 0, ..self.fragment(scope) }
+    }
+
+    /// Returns the fragments of this state that would change `other` if they were merged, with one item in each.
+    ///
+    /// Claims that have expired by `now` are omitted.
+    pub(crate) fn missing_from(&self, other: &SiteState, now: WallMs) -> Vec<SiteState> {
+        let claims = self.claims.iter().filter(|(alert, claim)| {
+            claim.until > now && other.claims.get(alert).is_none_or(|known| known.precedence() < claim.precedence())
+        });
+        let removed = self.removed.keys().filter(|name| self.version(name) > other.version(name));
+        let changed = self.subscriptions.iter().filter(|(name, known)| other.subscriptions.get(*name) != Some(known));
+        let names = removed.chain(changed.map(|(name, _)| name)).cloned();
+        let scopes = names.map(Scope::Subscription).chain(claims.map(|(alert, _)| Scope::Claim(*alert)));
+        let mut missing: Vec<SiteState> = scopes
+            .map(|scope| (self.excerpt(&scope), other.fragment(&scope)))
+            .filter_map(|(ours, mut theirs)| (theirs.merge(&ours) != Changes::default()).then_some(ours))
+            .collect();
+        let counters = self.fragment(&Scope::Counters);
+        missing.extend(other.fragment(&Scope::Counters).merge(&counters).counters.then_some(counters));
+        missing
+    }
+
+    /// Returns the state of a site whose member has never published an alert.
+    pub(crate) fn of_new_member() -> SiteState {
+        SiteState { knows_serials: true, ..SiteState::default() }
+    }
+
+    /// Marks this state as a copy of unknown age, such as one from a backup. Its subscriptions may have been removed
+    /// since, its claims released, and further serial numbers issued.
+    pub(crate) fn into_unconfirmed(mut self) -> SiteState {
+        self.subscriptions.values_mut().for_each(|subscription| subscription.is_unconfirmed = true);
+        self.claims.clear();
+        SiteState { knows_serials: false, ..self }
+    }
+}
