@@ -4,7 +4,7 @@ use std::path::Path;
 
 use anyhow::{Context, ensure};
 use chaos_tests::corpus::Corpus;
-use chaos_tests::lab::{Lab, LabConfig, Topology};
+use chaos_tests::lab::{Lab, LabConfig, Node, Topology};
 use serde_json::Value;
 
 const SECONDS_MAX: u64 = 30;
@@ -12,15 +12,23 @@ const SECONDS_MAX: u64 = 30;
 /// Path of libfaketime, from the Debian package `faketime`.
 const FAKETIME: &str = "/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1";
 
-/// Starts two members, the second with the fake time `clock`. Returns `None` if libfaketime is not installed.
-fn lab_with_clock(clock: &str) -> anyhow::Result<Option<Lab>> {
+/// Gives `node` the fake time `clock` from its next start. Returns `false` if libfaketime is not installed.
+pub(crate) fn set_clock(node: &mut Node, clock: &str) -> bool {
     if !Path::new(FAKETIME).exists() {
         println!("skipped: {FAKETIME} not found; install the Debian package faketime");
-        return Ok(None);
+        return false;
     }
-    let mut lab = Lab::new(&LabConfig::of(&["UA", "LT"]))?;
     for (name, value) in [("LD_PRELOAD", FAKETIME), ("FAKETIME", clock), ("DONT_FAKE_MONOTONIC", "1"), ("TZ", "UTC")] {
-        lab.node_mut(1).set_environment(name, value);
+        node.set_environment(name, value);
+    }
+    true
+}
+
+/// Starts two members, the second with the fake time `clock`. Returns `None` if libfaketime is not installed.
+fn lab_with_clock(clock: &str) -> anyhow::Result<Option<Lab>> {
+    let mut lab = Lab::new(&LabConfig::of(&["UA", "LT"]))?;
+    if !set_clock(lab.node_mut(1), clock) {
+        return Ok(None);
     }
     lab.start_all()?;
     Ok(Some(lab))

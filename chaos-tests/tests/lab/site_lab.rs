@@ -1,0 +1,150 @@
+//! A lab with one site of UA, some of whose nodes can be relay-only, and one running node of LT.
+
+use std::fs;
+use std::path::PathBuf;
+
+use anyhow::Context;
+use chaos_tests::lab::receiver::Receiver;
+use chaos_tests::lab::{Client, HttpResponse, Lab, LabConfig, text};
+use serde_json::{Value, json};
+use ureq::http::Method;
+
+pub(crate) const SECONDS_MAX: u64 = 60;
+
+pub(crate) struct SiteLab {
+    pub(crate) lab: Lab,
+    /// Number of UA's nodes, which is also the index of LT's running node.
+    pub(crate) size: usize,
+}
+
+/// Returns an alert for the whole federation or, if `tlp` is restricted, for UA and LT.
+pub(crate) fn alert(title: &str, tlp: &str) -> Value {
+    let mut alert = json!({"kind": "threat", "title": title, "severity": "severe", "sectors": ["energy"], "tlp": tlp});
+    if !matches!(tlp, "clear" | "green") {
+        alert["audience"] = json!(["LT", "UA"]);
+    }
+    alert
+}
+
+/// Returns whether `receiver` has accepted an event that contains `marker`.
+pub(crate) fn has_seen(receiver: &Receiver, marker: &str) -> bool {
+    receiver.has(&[marker.to_owned()])
+}
+
+/// Adds or replaces a sink that sends whole records up to the label `tlp` to `receiver`.
+pub(crate) fn put_sink(client: &Client, name: &str, receiver: &Receiver, tlp: &str) -> anyhow::Result<HttpResponse> {
+    let mut sink = receiver.sink();
+    (sink["tlp"], sink["whole"]) = (json!(tlp), json!(true));
+    client.json(Method::PUT, &format!("/api/v1/subscriptions/{name}"), &json!({"sink": sink, "replace": true}))
+}
+
+impl SiteLab {
+    /// Starts a site of `size` nodes and one node of LT, and waits for the site's group.
+    pub(crate) fn start(size: usize) -> anyhow::Result<SiteLab> {
+        let mut lab = Lab::new(&LabConfig { nodes_per_site: size, ..LabConfig::of(&["UA", "LT"]) })?;
+        for index in 0..=size {
+            lab.start(index)?;
+        }
+        let site = SiteLab { lab, size };
+        site.wait_for_group()?;
+        Ok(site)
+    }
+
+    /// Waits until all of the site's nodes are in one group with the full number of voters. Returns the leader.
+    pub(crate) fn wait_for_group(&self) -> anyhow::Result<usize> {
+        let mut leader = None;
+        self.wait("the site's group", || {
+            let groups = (0..self.size).map(|index| Ok(self.client(index).status()?["site_group"].take()));
+            let groups: Vec<Value> = groups.collect::<anyhow::Result<_>>()?;
+            let members = groups[0]["members"].as_array().context("the status has no members")?;
+            let voters = members.iter().filter(|member| member["votes"] == true).count();
+            leader = members.iter().position(|member| member["leads"] == true);
+            let is_complete = members.len() == self.size && voters == self.size - (self.size + 1) % 2;
+            Ok(leader.is_some() && is_complete && groups.iter().all(|group| *group == groups[0]))
+        })?;
+        leader.context("the group has no leader")
+    }
+
+    pub(crate) fn wait(
+        &self,
+        description: &str,
+        condition: impl FnMut() -> anyhow::Result<bool>,
+    ) -> anyhow::Result<()> {
+        self.lab.wait_until(SECONDS_MAX, description, condition).map(drop)
+    }
+
+    pub(crate) fn client(&self, index: usize) -> &Client {
+        self.lab.client(index)
+    }
+
+    /// Runs a command on a node and returns its output. `KEYS` stands for UA's key directory.
+    pub(crate) fn run(&self, index: usize, command: &str) -> anyhow::Result<String> {
+        let command = command.replace("KEYS", &crate::sealing::keys_of(&self.lab, "ua"));
+        Ok(self.lab.cli(index).run(command.split(' '))?.expect_code(0)?.stdout)
+    }
+
+    /// Creates a token on a node and returns a client that uses it.
+    pub(crate) fn token(&self, index: usize, name: &str, role: &str, tlp: &str) -> anyhow::Result<Client> {
+        let token = self.run(index, &format!("token add --name {name} --role {role} --tlp {tlp}"))?;
+        Ok(self.client(index).with_token(token.trim()))
+    }
+
+    pub(crate) fn path(&self, index: usize, name: &str) -> PathBuf {
+        self.lab.node(index).dir().join(name)
+    }
+
+    /// Stops a node, calls `change`, and starts the node again.
+    pub(crate) fn while_stopped(
+        &mut self,
+        index: usize,
+        change: impl FnOnce(&SiteLab) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
+        self.lab.node_mut(index).stop()?;
+        change(self)?;
+        self.lab.start(index).map(drop)
+    }
+
+    /// Restarts a node without its sealing key.
+    pub(crate) fn make_relay_only(&mut self, index: usize) -> anyhow::Result<()> {
+        self.while_stopped(index, |site| Ok(fs::remove_dir_all(site.path(index, "sealing"))?))?;
+        self.wait_for_group().map(drop)
+    }
+
+    /// Deletes everything from a stopped node's directory except its configuration and keys.
+    pub(crate) fn replace_disk(&self, index: usize) -> anyhow::Result<()> {
+        fs::remove_dir_all(self.path(index, "store"))?;
+        let files = ["fence", "erasures", "site-state"].map(|name| self.path(index, name));
+        Ok(files.iter().filter(|path| path.exists()).try_for_each(fs::remove_file)?)
+    }
+
+    /// Backs up a running node to the new directory `name`, and returns the command that restores the backup.
+    pub(crate) fn back_up(&self, index: usize, name: &str) -> anyhow::Result<String> {
+        let path = self.lab.dir().join(name).display().to_string();
+        self.run(index, &format!("node backup --to {path}"))?;
+        Ok(format!("node restore --from {path}"))
+    }
+
+    /// Adds or replaces a sink, retrying while the site has no quorum.
+    pub(crate) fn add_sink(&self, client: &Client, name: &str, receiver: &Receiver, tlp: &str) -> anyhow::Result<()> {
+        self.wait("the sink to be added", || put_sink(client, name, receiver, tlp)?.expect_status(200).map(|_| true))
+    }
+
+    /// Returns the subscription `name` as a node lists it, or `null`.
+    pub(crate) fn subscription(&self, index: usize, name: &str) -> anyhow::Result<Value> {
+        let items = self.client(index).get("/api/v1/subscriptions")?.expect_status(200)?["items"].take();
+        Ok(items.as_array().into_iter().flatten().find(|item| item["name"] == name).cloned().unwrap_or_default())
+    }
+
+    /// Returns whether `vatra doctor` reports `code` on a node.
+    pub(crate) fn reports(&self, index: usize, code: &str) -> anyhow::Result<bool> {
+        let doctor = self.client(index).get("/api/v1/doctor")?.expect_status(200)?;
+        Ok(doctor["findings"].as_array().into_iter().flatten().any(|finding| text(finding, "code") == code))
+    }
+
+    /// Publishes an alert at LT and waits until `receiver` has it.
+    pub(crate) fn deliver(&self, receiver: &Receiver, title: &str, tlp: &str) -> anyhow::Result<String> {
+        let id = self.client(self.size).publish(&alert(title, tlp))?.id;
+        self.wait(&format!("delivery of {title}"), || Ok(has_seen(receiver, title)))?;
+        Ok(id)
+    }
+}
