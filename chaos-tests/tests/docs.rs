@@ -52,6 +52,15 @@ fn pages_cited_by_path_exist() {
 }
 
 #[test]
+fn tests_cited_by_threat_model_exist() {
+    let sources: String = files(&root(), &["rs"]).iter().map(|path| read(path)).collect();
+    let page = read(&root().join("docs/concepts/threat-model.md"));
+    let cited = Vec::from_iter(page.split('`').skip(1).step_by(2).filter_map(|code| Some(code.rsplit_once("::")?.1)));
+    let missing = Vec::from_iter(cited.iter().filter(|name| !sources.contains(&format!("fn {name}("))));
+    assert!(!cited.is_empty() && missing.is_empty(), "tests that do not exist: {missing:#?}");
+}
+
+#[test]
 fn link_check_reports_missing_files_missing_anchors_and_escapes() {
     let dir = tempfile::tempdir().unwrap();
     let top = dir.path().canonicalize().unwrap();
