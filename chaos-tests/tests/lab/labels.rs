@@ -278,3 +278,20 @@ fn exercise_above_clearance_appears_nonexistent() -> anyhow::Result<()> {
     let draft = alert(json!({"tlp": "clear", "exercise": "LANTERN"}));
     uncleared.post("/api/v1/alerts?preview=true", &draft)?.expect_status(404).map(drop)
 }
+
+#[test]
+fn import_cannot_republish_an_alert_to_more_readers() -> anyhow::Result<()> {
+    let mut lab = Lab::new(&LabConfig::of(&["UA", "LT", "PL"]))?;
+    lab.start(UA)?;
+    let put = |tlp: &str, audience: Value| {
+        let alert = alert(json!({"tlp": tlp, "audience": audience}));
+        lab.client(UA).json(Method::PUT, "/api/v1/alerts/by-external-id/event-1", &alert)
+    };
+    put("red", json!(["LT"]))?.expect_status(201)?;
+    for (tlp, audience) in [("red", json!(["LT", "PL"])), ("green", Value::Null), ("amber", json!(["UA"]))] {
+        assert_eq!(put(tlp, audience)?.expect_status(403)?["field"], "audience");
+    }
+    assert_eq!(lab.client(UA).alert_count()?, 1);
+    let is_audited = || Ok(lab.cli(UA).run(["audit", "export"])?.stdout.contains("to=green"));
+    lab.wait_until(SECONDS_MAX, "the audit", is_audited).map(drop)
+}

@@ -1,13 +1,16 @@
 //! Authorisation, submission and auditing of new alerts, either singly or as a group from an import.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::PoisonError;
 
 use vatra_api::{
     Administration, AuditEvent, Caller, ExerciseStatus, IfMatch, NewAlert, OnExisting, Receipt, ServiceError,
+    ServiceErrorKind,
 };
+use vatra_model::change::{Create, IdSource, record_id};
 use vatra_model::draft::AlertCreates;
 use vatra_model::schema::enums::Tlp;
-use vatra_model::{MemberCode, RecordId};
+use vatra_model::{Audience, MemberCode, RecordId};
 
 use super::audiences::check_clearance;
 use super::labels::LabelAudit;
@@ -21,6 +24,8 @@ struct CallCache {
     exercises: Option<Vec<ExerciseStatus>>,
     /// The label that each record has after the earlier operations of the call.
     labels: BTreeMap<RecordId, Tlp>,
+    /// The audiences that this member has written to.
+    audiences: Option<BTreeSet<Audience>>,
 }
 
 impl NodeService {
@@ -99,7 +104,58 @@ impl NodeService {
             }
             return Err(error);
         }
+        if let LocalOp::Create { create, .. } | LocalOp::Upsert { create, .. } = &op {
+            self.check_not_widened(caller, create, to, cache)?;
+        }
         Ok((op, label_audit))
+    }
+
+    /// Rejects a new alert that would publish an active sealed alert's item to more readers or under a lower label.
+    ///
+    /// A record's ID depends on its audience, so such an import would create a second alert instead of an update.
+    fn check_not_widened(
+        &self,
+        caller: &Caller,
+        create: &Create,
+        tlp: Tlp,
+        cache: &mut CallCache,
+    ) -> Result<(), ServiceError> {
+        let (member, shared) = (self.inner.member, &self.inner.shared);
+        let is_exercise = create.audience.as_ref().is_some_and(|audience| audience.exercise().is_some());
+        if matches!(create.id_source, IdSource::Nonce(_)) || is_exercise {
+            return Ok(());
+        }
+        let audiences = cache.audiences.get_or_insert_with(|| {
+            let own = shared.views.origins.sealed().into_iter().filter(|(_, origin)| origin.member == member);
+            let audiences = own.filter_map(|(_, origin)| Some(origin.key()?.readers().audience().clone()));
+            audiences.filter(|audience| audience.exercise().is_none()).collect()
+        });
+        let listing = shared.listing.read().unwrap_or_else(PoisonError::into_inner);
+        if audiences.is_empty() || listing.get(record_id(member, create)).is_some() {
+            return Ok(());
+        }
+        let (kind, writers, id_source) = (create.kind, create.writers.clone(), create.id_source.clone());
+        let mut earlier = Create { kind, writers, id_source, ops: Vec::new(), audience: None };
+        for audience in audiences.iter() {
+            earlier.audience = Some(audience.clone());
+            let Some(row) = listing.get(record_id(member, &earlier)) else { continue };
+            let is_wider =
+                create.audience.as_ref().is_none_or(|new| new.members().iter().any(|code| !audience.contains(*code)));
+            // A client that cannot read the earlier alert discloses nothing of it, and must not learn that it exists.
+            let (record, label) = (row.record, row.summary.tlp);
+            if (is_wider || tlp < label) && !row.summary.status.is_terminal() && label <= caller.clearance() {
+                self.audit(AuditEvent::label_change(caller, record, label, tlp, "forbidden"));
+                let detail = format!(
+                    "alert {record} has this external id with tlp {label} and the audience {}; only readdressing can add \
+                     readers or lower the label",
+                    audience.codes().join(", ")
+                );
+                return Err(ServiceError::new(ServiceErrorKind::NotCleared, detail)
+                    .with_field("audience")
+                    .with_remedy(format!("use the same audience, or run `vatra alert readdress {record}`")));
+            }
+        }
+        Ok(())
     }
 }
 
