@@ -60,7 +60,7 @@ pub struct Report {
     /// The failure that is currently blocking delivery, if any.
     pub failing: Option<Failure>,
     /// Records that the receiver rejected. Each event carries the whole record, so delivering any later event of a
-    /// record clears its dead letter.
+    /// record clears its dead letter, unless that is a cancellation which still applies.
     pub dead_letters: BTreeMap<RecordId, Failure>,
 }
 
@@ -213,7 +213,15 @@ impl Sink {
         progress: &watch::Sender<Progress>,
     ) -> Result<(), SinkStopReason> {
         let message = match (subscription.redeliver(record).await?, &failure.withdrawal) {
-            (Some(event), _) => self.message(&event),
+            (Some(event), _) => self.message(&event).map(|mut message| {
+                // The latest event may be a response to the cancelled alert. The receiver must still get the
+                // cancellation, under an ID that it does not discard as a duplicate.
+                if let Some(kind) = failure.withdrawal.as_ref().filter(|_| follows_cancellation(&message, failure)) {
+                    message.envelope.event["id"] = format!("{}.cancelled", message.attribute("id")).into();
+                    message.envelope.event["type"] = format!("vatra.{kind}").into();
+                }
+                message
+            }),
             (None, _) if !subscription.is_removed(record) => None,
             (None, None) => {
                 progress.send_modify(|progress| drop(progress.report.dead_letters.remove(&record)));
@@ -316,10 +324,19 @@ impl Sink {
         progress.send_modify(|progress| {
             progress.delivered += batch.len() as u64;
             progress.report.failing = None;
-            progress.report.dead_letters.retain(|record, _| batch.iter().all(|message| message.record != *record));
+            progress.report.dead_letters.retain(|record, failure| {
+                batch.iter().all(|message| message.record != *record || follows_cancellation(message, failure))
+            });
         });
         Ok(())
     }
+}
+
+/// Returns whether `message` is some other event of an alert whose cancellation is the dead letter `failure`.
+fn follows_cancellation(message: &Message, failure: &Failure) -> bool {
+    failure.withdrawal.as_ref().is_some_and(|kind| kind.ends_with(".cancelled"))
+        && message.field("status") == Some("cancelled")
+        && !message.is_withdrawal()
 }
 
 pub(crate) fn now() -> WallMs {
