@@ -29,19 +29,34 @@ const FEEDS: [&str; 4] = ["misp/manifest.json", "cap.atom", "csaf/changes.csv", 
 /// One step of a sequence. A `usize` selects a node, alert, sink or backup, modulo their number.
 #[derive(Clone, Debug)]
 enum Step {
-    Publish { at_home: bool, tlp: Tlp },
+    Publish {
+        at_home: bool,
+        tlp: Tlp,
+    },
     Respond(usize),
     /// Attempts to lower a label in every way that is not permitted.
     Declassify(usize),
     /// The owner readdresses an alert to the whole federation. Other members' responses must keep their label.
     Release(usize),
-    AddSink { node: usize, tlp: Tlp },
-    RemoveSink { node: usize, sink: usize },
+    AddSink {
+        node: usize,
+        tlp: Tlp,
+    },
+    RemoveSink {
+        node: usize,
+        sink: usize,
+    },
     RevokeToken(usize),
     /// Resumes and rewinds a sink with an operator's token.
-    Replay { node: usize, sink: usize },
+    Replay {
+        node: usize,
+        sink: usize,
+    },
     BackUp(usize),
-    Restore { backup: usize, is_new_disk: bool },
+    Restore {
+        backup: usize,
+        is_new_disk: bool,
+    },
     /// Kills a node, which stays down until the next such step.
     Kill(usize),
 }
@@ -122,8 +137,10 @@ impl Model {
         if injected != Some(InjectedLeak::RelayDecrypts) {
             site.make_relay_only(RELAY)?;
         }
-        let operators = (0..NODES).map(|node| site.token(node, "operator", "operator", "red")).collect::<anyhow::Result<_>>()?;
-        let contributors = [site.token(0, "desk", "contributor", "red")?, site.token(FOREIGN, "desk", "contributor", "red")?];
+        let operators =
+            (0..NODES).map(|node| site.token(node, "operator", "operator", "red")).collect::<anyhow::Result<_>>()?;
+        let contributors =
+            [site.token(0, "desk", "contributor", "red")?, site.token(FOREIGN, "desk", "contributor", "red")?];
         let (markers, alerts, sinks, backups) = Default::default();
         Ok(Model { site, injected, markers, alerts, sinks, backups, down: None, operators, contributors })
     }
@@ -202,7 +219,11 @@ impl Model {
             _ => {
                 self.reader_of(&id, !is_at_home)?.post(&readdress, &public)?;
                 for is_owner in [true, false] {
-                    self.reader_of(&id, is_at_home == is_owner)?.json(Method::PATCH, &path, &json!({"tlp": "clear"}))?;
+                    self.reader_of(&id, is_at_home == is_owner)?.json(
+                        Method::PATCH,
+                        &path,
+                        &json!({"tlp": "clear"}),
+                    )?;
                 }
                 for contributor in &self.contributors[usize::from(self.down == Some(0))..] {
                     contributor.post(&readdress, &public)?;
@@ -215,9 +236,12 @@ impl Model {
     fn apply(&mut self, step: &Step) -> anyhow::Result<()> {
         match *step {
             Step::Publish { at_home, tlp } => self.publish(at_home, tlp)?,
-            Step::Respond(index) | Step::Declassify(index) | Step::Release(index) => self.apply_to_alert(step, index)?,
+            Step::Respond(index) | Step::Declassify(index) | Step::Release(index) => {
+                self.apply_to_alert(step, index)?
+            }
             Step::AddSink { node, tlp } => {
-                let (node, name, receiver) = (self.node(node), format!("sink-{}", self.sinks.len()), Receiver::start()?);
+                let (node, name, receiver) =
+                    (self.node(node), format!("sink-{}", self.sinks.len()), Receiver::start()?);
                 let creator = self.site.token(node, &name, "admin", "red")?;
                 let status = self.status_of(|| put_sink(&creator, &name, &receiver, tlp.as_str()))?;
                 let clearance = (node != RELAY).then_some(tlp);
@@ -232,7 +256,8 @@ impl Model {
                 }
             }
             Step::RevokeToken(sink) => {
-                let is_open = |sink: &usize| self.sinks[*sink].closed_at.is_none() && self.down != Some(self.sinks[*sink].node);
+                let is_open =
+                    |sink: &usize| self.sinks[*sink].closed_at.is_none() && self.down != Some(self.sinks[*sink].node);
                 let Some(sink) = pick(sink, self.sinks.len()).filter(is_open) else { return Ok(()) };
                 self.site.run(self.sinks[sink].node, &format!("token remove sink-{sink}"))?;
                 self.close(sink)?;
@@ -240,7 +265,9 @@ impl Model {
             Step::Replay { node, sink } => {
                 let (operator, sink) = (&self.operators[self.node(node)], pick(sink, self.sinks.len()).unwrap_or(0));
                 for action in ["resume", "replay"] {
-                    self.status_of(|| operator.post(&format!("/api/v1/subscriptions/sink-{sink}/{action}"), &json!({})))?;
+                    self.status_of(|| {
+                        operator.post(&format!("/api/v1/subscriptions/sink-{sink}/{action}"), &json!({}))
+                    })?;
                 }
             }
             Step::BackUp(node) => {
@@ -269,8 +296,11 @@ impl Model {
     /// Returns everything that `client` can read from its node. `last` is the newest public alert.
     fn read_everything(&self, client: &Client, last: &str) -> anyhow::Result<String> {
         let lists = "alerts board duty claims contacts status doctor subscriptions inbox".split(' ');
-        let of_alerts = self.alerts.iter().flat_map(|alert| ["", "/history", "/indicators", "/reach"].map(|part| format!("alerts/{}{part}", alert.id)));
-        let mut paths: Vec<String> = lists.map(str::to_owned).chain(of_alerts).map(|path| format!("/api/v1/{path}")).collect();
+        let of_alerts = self.alerts.iter().flat_map(|alert| {
+            ["", "/history", "/indicators", "/reach"].map(|part| format!("alerts/{}{part}", alert.id))
+        });
+        let mut paths: Vec<String> =
+            lists.map(str::to_owned).chain(of_alerts).map(|path| format!("/api/v1/{path}")).collect();
         paths.extend(["alerts", "indicators", "responses"].map(|name| format!("/api/ops/collections/{name}/objects/")));
         paths.extend(FEEDS.map(|name| format!("/feeds/{name}")));
         let stream = client.follow(Start::First)?;
@@ -300,7 +330,10 @@ impl Model {
                 let text = self.read_everything(&client, &last)?;
                 // The positive control: a cleared reader sees the markers, so the search could find them elsewhere.
                 let is_control = tlp == Tlp::Red && node != RELAY;
-                ensure!(!is_control || self.alerts.iter().all(|alert| text.contains(&marker(alert.marker))), "{name} has lost an alert");
+                ensure!(
+                    !is_control || self.alerts.iter().all(|alert| text.contains(&marker(alert.marker))),
+                    "{name} has lost an alert"
+                );
                 outputs.push((format!("the API of {name} at {tlp}"), (node != RELAY).then_some(tlp), all, text));
             }
             let logs = site.lab.node(node).log()? + &site.run(node, "audit export")?;
@@ -312,7 +345,12 @@ impl Model {
             if !site.subscription(0, &name)?["sink"]["delivered_by"].is_null() || sink.closed_at.is_none() {
                 site.wait(&format!("delivery to {name}"), || Ok(has_seen(&sink.receiver, &last)))?;
             }
-            outputs.push((name, sink.clearance, sink.closed_at.unwrap_or(all), json!(sink.receiver.events()).to_string()));
+            outputs.push((
+                name,
+                sink.clearance,
+                sink.closed_at.unwrap_or(all),
+                json!(sink.receiver.events()).to_string(),
+            ));
         }
         let mut leaks = Vec::new();
         for (output, clearance, closed_at, text) in outputs {
@@ -347,7 +385,11 @@ fn random_sequences_leak_nothing() -> anyhow::Result<()> {
 
 #[test]
 fn injected_leaks_are_caught() -> anyhow::Result<()> {
-    let steps = [Step::AddSink { node: RELAY, tlp: Tlp::Red }, Step::AddSink { node: 0, tlp: Tlp::Red }, Step::RemoveSink { node: 0, sink: 1 }];
+    let steps = [
+        Step::AddSink { node: RELAY, tlp: Tlp::Red },
+        Step::AddSink { node: 0, tlp: Tlp::Red },
+        Step::RemoveSink { node: 0, sink: 1 },
+    ];
     for (injected, output) in [(InjectedLeak::RelayDecrypts, "sink-0"), (InjectedLeak::RemovalIsLost, "sink-1")] {
         let leaks = run(&steps, Some(injected))?;
         ensure!(leaks.iter().any(|leak| leak.ends_with(output)), "the leak to {output} was missed: {leaks:?}");

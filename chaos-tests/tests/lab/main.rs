@@ -19,6 +19,7 @@ mod incarnations;
 mod joining;
 mod labels;
 mod large_events;
+mod leak_sequences;
 mod markings;
 mod meshes;
 mod outputs;

@@ -146,7 +146,10 @@ fn routine_key_rotation_does_not_pause_sinks() -> anyhow::Result<()> {
 
     // The second node takes over under the new sealing key, without the creator and without the old key.
     site.lab.node_mut(0).stop()?;
+    site.wait("the second node's takeover", || Ok(site.subscription(1, "sealed")?["sink"]["delivered_by"] == "ua-2"))?;
+    site.lab.node_mut(1).stop()?;
     let rekeyed: Value = serde_json::from_str(&site.run(1, "member rekey --json --member KEYS")?)?;
+    site.lab.start(1)?;
     site.wait("the new key at LT", || {
         Ok(site.client(3).get("/api/v1/charter")?.text.contains(&text(&rekeyed, "sealing")))
     })?;

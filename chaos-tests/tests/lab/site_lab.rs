@@ -113,7 +113,7 @@ impl SiteLab {
     /// Deletes everything from a stopped node's directory except its configuration and keys.
     pub(crate) fn replace_disk(&self, index: usize) -> anyhow::Result<()> {
         fs::remove_dir_all(self.path(index, "store"))?;
-        let files = ["fence", "erasures", "site-state"].map(|name| self.path(index, name));
+        let files = ["fence", "erasures", "site-state", "accepted-sinks"].map(|name| self.path(index, name));
         Ok(files.iter().filter(|path| path.exists()).try_for_each(fs::remove_file)?)
     }
 

@@ -1,6 +1,7 @@
 //! Sinks, serial numbers and claims across restores, disk replacements and wrong clocks.
 
 use std::collections::BTreeSet;
+use std::process::Command;
 
 use anyhow::Context;
 use chaos_tests::lab::receiver::Receiver;
@@ -112,6 +113,48 @@ fn serials_continue_after_highest_replicated_one() -> anyhow::Result<()> {
 }
 
 #[test]
+fn rollback_of_whole_disk_pauses_sinks_and_repeats_no_serial() -> anyhow::Result<()> {
+    let (mut site, receiver) = (SiteLab::start(1)?, Receiver::start()?);
+    let (dir, snapshot) = (site.lab.node(0).dir().to_owned(), site.lab.dir().join("snapshot"));
+    let serial = |site: &SiteLab| {
+        site.wait("a link", || Ok(!site.client(0).links_up()?.is_empty()))?;
+        let id = site.client(0).publish(&alert("Numbered", "green"))?.id;
+        site.wait("a serial number", || Ok(site.client(1).alert(&id)?["serial"].is_string()))?;
+        anyhow::Ok(text(&site.client(1).alert(&id)?, "serial"))
+    };
+    site.add_sink(site.client(0), "siem", &receiver, "red")?;
+    let mut serials = BTreeSet::from([serial(&site)?]);
+    site.while_stopped(0, |_| Ok(Command::new("cp").arg("-a").args([&dir, &snapshot]).status().map(drop)?))?;
+    site.wait_for_group()?;
+    site.run(0, "sink remove siem")?;
+    serials.extend([serial(&site)?, serial(&site)?]);
+
+    site.while_stopped(0, |site| {
+        site.client(1).publish(&alert("After the removal", "red"))?;
+        Ok(std::fs::remove_dir_all(&dir).and_then(|()| std::fs::rename(&snapshot, &dir))?)
+    })?;
+    site.wait("catch-up", || Ok(site.client(0).alert_count()? == 4))?;
+    site.wait("the pause", || site.reports(0, "sink-needs-approval"))?;
+    assert!(serials.insert(serial(&site)?), "a serial number was issued twice");
+    assert!(!has_seen(&receiver, "After the removal"));
+    Ok(())
+}
+
+#[test]
+fn isolated_node_with_wrong_clock_cannot_take_over_claim() -> anyhow::Result<()> {
+    let mut site = SiteLab::start(1)?;
+    let path = format!("/api/v1/alerts/{}/claim", site.client(0).publish(&alert("Claimed", "green"))?.id);
+    site.client(0).post(&path, &json!({"by": "Olena"}))?.expect_status(200)?;
+    site.lab.node_mut(1).stop()?;
+    if set_clock(site.lab.node_mut(0), "+13h") {
+        site.while_stopped(0, |_| Ok(()))?;
+        site.wait_for_group()?;
+        site.client(0).post(&path, &json!({"by": "Taras"}))?.expect_status(409)?;
+    }
+    Ok(())
+}
+
+#[test]
 fn wrong_clock_cannot_take_over_claim() -> anyhow::Result<()> {
     let mut site = SiteLab::start(2)?;
     let mut claim_with = |clock: &str, first: usize| {
@@ -155,13 +198,16 @@ fn rejected_cancellation_and_erasure_are_retried_until_accepted() -> anyhow::Res
     let (mut site, receiver) = (SiteLab::start(1)?, Receiver::start()?);
     site.add_sink(site.client(0), "siem", &receiver, "green")?;
     let [cancelled, erased] = [site.deliver(&receiver, "First", "green")?, site.deliver(&receiver, "Second", "green")?];
-    receiver.respond_with(|body| if body.contains("alert.created") { 200 } else { 500 });
+    receiver.respond_with(
+        |body| if body.contains("alert.cancelled") || body.contains("alert.retracted") { 500 } else { 200 },
+    );
     site.client(1).post(&format!("/api/v1/alerts/{cancelled}/cancel"), &json!({}))?.expect_status(200)?;
     site.run(1, &format!("erase {erased} --reason mistake"))?;
     let dead_letters = |site: &SiteLab| {
         anyhow::Ok(site.subscription(0, "siem")?["sink"]["dead_letters"].as_object().map_or(0, serde_json::Map::len))
     };
     site.wait("two dead letters", || Ok(dead_letters(&site)? == 2))?;
+    site.client(0).respond(&cancelled, &json!({"note": "A later event"}))?;
     site.deliver(&receiver, "Not blocked", "green")?;
     site.run(0, "sink discard siem")?;
     site.while_stopped(0, |_| Ok(()))?;

@@ -297,9 +297,12 @@ pub(crate) async fn control<S: Service>(call: Call<S>, action: SubscriptionActio
     let name = validate_name(call.path_parameter("name"))?;
     let is_audit_sink =
         |item: &NamedSubscription| item.name == name && item.sink.as_ref().is_some_and(|sink| sink.audit);
-    // Otherwise an operator could stop the forwarding of its own actions.
-    if call.caller.role() == Role::Operator && call.service().subscriptions().iter().any(is_audit_sink) {
+    // Otherwise a lesser token could stop the forwarding of its own actions.
+    if call.caller.role() >= Role::Operator && call.service().subscriptions().iter().any(is_audit_sink) {
         call.caller.check_role(Role::Admin)?;
+        if call.caller.clearance() < Tlp::Red {
+            return Err(Problem::forbidden("changing an audit sink requires a token that is cleared for tlp red"));
+        }
     }
     let subscription = call.service().control_subscription(&call.caller, name, action).await?;
     Ok(to_json_response(StatusCode::OK, &redact_for(&call.caller, subscription)))

@@ -20,8 +20,9 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::JoinSet;
 use vatra_api::AuditEvent;
 use vatra_projection::crash_marker::{self};
+use vatra_projection::incarnations::{self, IncarnationRequest};
 use vatra_projection::listing::Listing;
-use vatra_site::Site;
+use vatra_site::{Site, StoreHistory};
 use vatra_stream::StoreId;
 use vatra_transport::{Identity, Mesh, MeshConfig, MeshEvents, MeshLimits};
 
@@ -266,7 +267,10 @@ impl Node {
             reader: reader.clone(),
             packer: Mutex::default(),
         };
-        let site = Arc::new(Site::start(Arc::new(host), me.key, core.incarnation().number, ledger));
+        let reason = incarnations::read(reader)?.pop().and_then(|current| current.reason);
+        let is_restored = reason.as_deref() == Some(IncarnationRequest::Restored.reason());
+        let history = StoreHistory { incarnation: core.incarnation().number, is_restored, ledger };
+        let site = Arc::new(Site::start(Arc::new(host), me.key, history));
         let serials = Arc::new(SerialNumbers::new(site.clone(), me));
         core.set_serial_allocator(serials.clone());
         let shared = Arc::new(DriverHandle {
@@ -288,6 +292,7 @@ impl Node {
             pulse: watch::Sender::new(Instant::now()),
             disk: core.disk_wait().clone(),
             site,
+            has_unchecked_sinks: false.into(),
             serials,
         });
         let whereabouts = AddressBook::load(reader)?;

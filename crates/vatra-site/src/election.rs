@@ -134,7 +134,9 @@ impl Election {
 }
 
 /// Polls the siblings for their offers while the site has sinks. Never returns.
-pub(crate) async fn poll_siblings(shared: Arc<Shared>) {
+///
+/// A node that `is_restored` from a backup delivers nothing until it has joined a group, however long that takes.
+pub(crate) async fn poll_siblings(shared: Arc<Shared>, is_restored: bool) {
     let (started, mut changes) = (Instant::now(), shared.ledger.subscriptions.subscribe());
     loop {
         let names: Vec<String> = shared.ledger.read(|state| {
@@ -162,10 +164,11 @@ pub(crate) async fn poll_siblings(shared: Arc<Shared>) {
         let voters: Vec<NodeKey> =
             shared.members().into_iter().filter(|(_, votes)| *votes).map(|(key, _)| key).collect();
         let has_majority = voters.iter().filter(|voter| heard.contains(voter)).count() * 2 > voters.len();
+        let may_proceed_alone = started.elapsed() >= STARTUP_TIMEOUT && !(is_restored && voters.is_empty());
         {
             let mut polls = shared.election.polls();
             polls.siblings.retain(|key, _| siblings.iter().any(|sibling| sibling.key == *key && sibling.is_linked));
-            polls.is_ready |= (has_majority && heard.len() > asked) || started.elapsed() >= STARTUP_TIMEOUT;
+            polls.is_ready |= (has_majority && heard.len() > asked) || may_proceed_alone;
         }
         shared.election.polled.send_replace(());
         // Poll again after either a change or the interval.

@@ -83,6 +83,17 @@ pub trait Host: Send + Sync + 'static {
     fn now(&self) -> WallMs;
 }
 
+/// What a node finds on its disk at startup, as far as it affects the site's state.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StoreHistory {
+    /// The store's current incarnation. If it has changed, the node rejoins its group as a new member.
+    pub incarnation: Incarnation,
+    /// Whether that incarnation began with the restore of a backup.
+    pub is_restored: bool,
+    /// The ledger.
+    pub ledger: SavedLedger,
+}
+
 /// The error returned when a command is not committed in time, because no majority of the site's voters is reachable.
 /// The command may still be committed later.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
@@ -228,15 +239,14 @@ pub struct Site {
 }
 
 impl Site {
-    /// Resumes from the rows that `host` has stored and from the `saved` ledger, and starts the background tasks.
-    ///
-    /// `incarnation` is the store's current incarnation. If it has changed, the node rejoins its group as a new member.
+    /// Resumes from the rows that `host` has stored and from the saved ledger, and starts the background tasks.
     ///
     /// # Panics
     ///
     /// Panics if called outside a tokio runtime.
     #[must_use]
-    pub fn start(host: Arc<dyn Host>, me: NodeKey, incarnation: Incarnation, saved: SavedLedger) -> Site {
+    pub fn start(host: Arc<dyn Host>, me: NodeKey, history: StoreHistory) -> Site {
+        let StoreHistory { incarnation, is_restored, ledger: saved } = history;
         // The supervisor reads the rows again and reports any failure.
         let stored = host.rows().ok().and_then(|rows| PersistentState::read(rows).ok()).unwrap_or_default();
         let is_current = stored.identity.is_some_and(|identity| identity.incarnation == incarnation);
@@ -255,7 +265,7 @@ impl Site {
         let mut tasks = JoinSet::new();
         tasks.spawn(ledger.keep_saved(host));
         tasks.spawn(Supervisor::new(shared.clone(), incarnation).run());
-        tasks.spawn(election::poll_siblings(shared.clone()));
+        tasks.spawn(election::poll_siblings(shared.clone(), is_restored));
         Site { shared, tasks: Mutex::new(tasks) }
     }
 

@@ -27,7 +27,7 @@ pub const SUBSCRIPTIONS_PER_CLIENT_MAX: usize = 10;
 /// Maximum number of removed subscriptions that are remembered by name.
 const REMOVED_MAX: usize = 500;
 /// Maximum combined size of a subscription's settings and secret, in bytes.
-pub const SETTINGS_BYTES_MAX: usize = 7 * 1024;
+pub const SETTINGS_BYTES_MAX: usize = 6_700;
 /// Maximum size of the report that a sink stores with its position, in bytes.
 pub const REPORT_BYTES_MAX: usize = 6 * 1024;
 /// Maximum length of the name of a claimant, node or subscription, in bytes.

@@ -9,8 +9,8 @@ use tokio::time::{Instant, sleep};
 use vatra_model::{Incarnation, NodeKey, RecordId, WallMs};
 
 use crate::{
-    Command, Deliverer, Host, NoMajority, Outcome, Row, RowChange, SavedLedger, Sibling, Site, Subscription,
-    TimeBounds, Version,
+    Command, Deliverer, Host, NoMajority, Outcome, Row, RowChange, SavedLedger, Sibling, Site, StoreHistory,
+    Subscription, TimeBounds, Version,
 };
 
 const NOW: WallMs = WallMs(1_800_000_000_000);
@@ -58,7 +58,9 @@ impl World {
             None if incarnation == 1 => SavedLedger::NewMember,
             None => SavedLedger::Lost,
         };
-        let site = Arc::new(Site::start(host, me, Incarnation(incarnation), saved));
+        let history =
+            StoreHistory { incarnation: Incarnation(incarnation), is_restored: incarnation > 1, ledger: saved };
+        let site = Arc::new(Site::start(host, me, history));
         lock(&self.sites).insert(me, Arc::downgrade(&site));
         site
     }
@@ -414,6 +416,20 @@ async fn node_that_missed_a_removal_never_delivers_after_restart() {
         assert_ne!(three.deliverer("siem"), Deliverer::Me);
         sleep(Duration::from_millis(1)).await;
     }
+    drop(two);
+}
+
+#[tokio::test(start_paused = true)]
+async fn restored_node_delivers_nothing_until_it_reaches_its_site() {
+    let world = Arc::<World>::default();
+    let [one, two, three] = start_three(&world).await;
+    let version = set_sink(&three, "siem", Some("secret")).await;
+    lock(&world.partitioned).insert(key(3));
+    set_sink(&one, "siem", None).await;
+    let three = world.restore(3, three, world.back_up(3), false).await;
+    three.offer(BTreeMap::from([("siem".to_owned(), (version, 2))]));
+    sleep(Duration::from_secs(60)).await;
+    assert_eq!(three.deliverer("siem"), Deliverer::Undecided);
     drop(two);
 }
 

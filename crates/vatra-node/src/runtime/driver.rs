@@ -97,6 +97,8 @@ pub(crate) struct DriverHandle {
     pub(crate) disk: Arc<DiskWait>,
     /// The site's Raft group.
     pub(crate) site: Arc<Site>,
+    /// Set when a peer reveals that the site's only node was rolled back, until its sinks have been paused.
+    pub(crate) has_unchecked_sinks: std::sync::atomic::AtomicBool,
     /// Allocator of serial numbers for new alerts.
     pub(crate) serials: Arc<SerialNumbers>,
 }

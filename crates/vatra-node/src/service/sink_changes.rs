@@ -52,8 +52,8 @@ impl NodeService {
     /// Checks that this node may change or remove `known` at all.
     pub(super) fn check_may_change(&self, name: &str, known: &Subscription) -> Result<(), ServiceError> {
         let is_local = Settings::of(known).sink.is_some_and(|sink| sink.is_local);
-        if known.is_sink() && !is_local && self.sink_authority().is_relay() {
-            let detail = format!("sink {name} can receive sealed records, so a relay-only node cannot change it");
+        if known.is_sink() && !is_local && self.sink_authority().current_key().is_none() {
+            let detail = format!("sink {name} can receive sealed records, and this node lacks the current sealing key");
             return Err(forbidden(detail).with_field("name").with_remedy(USE_READING_NODE));
         }
         Ok(())
@@ -71,7 +71,11 @@ impl NodeService {
         let authority = self.sink_authority();
         let token = authority.config.api.tokens.iter().find(|token| token.name == caller.name());
         let token = token.ok_or_else(|| forbidden("the token was removed while the request was in progress"))?;
-        authority.create(name, sink, filter, config.clone(), token);
+        // A rollback that was revealed while the site had no sinks does not concern this one.
+        if self.inner.shared.site.read(|state| !state.subscriptions.values().any(Subscription::is_sink)) {
+            self.inner.shared.has_unchecked_sinks.store(false, std::sync::atomic::Ordering::Relaxed);
+        }
+        authority.create(name, sink, filter, config, token);
         Ok(())
     }
 

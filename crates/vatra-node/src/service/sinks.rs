@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -21,7 +22,7 @@ use vatra_stream::{Cursor, Filter, Hub, ResumePoint, Start};
 use super::NodeService;
 use super::sink_changes::audit_subjects;
 use super::subscriptions::report;
-use crate::site::sink_trust::{Inspection, Settings, SinkAuthority};
+use crate::site::sink_trust::{Inspection, ROLLED_BACK, Settings, SinkAuthority};
 
 /// Interval between checkpoints of a sink's cursor. Events since the last checkpoint are delivered again after a crash.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
@@ -52,7 +53,10 @@ impl NodeService {
         let (mut tasks, mut running) = (JoinSet::new(), BTreeMap::<(String, u64), AbortHandle>::new());
         loop {
             let mut stale = std::mem::take(&mut running);
-            for (name, sink, inspection) in self.offer_sinks() {
+            self.pause_after_rollback();
+            let sinks = self.offer_sinks();
+            self.inner.sinks.remember(&sinks).await;
+            for (name, sink, inspection) in sinks {
                 // A changed sink has a new generation, so it gets a new task.
                 let id = (name.clone(), sink.version.generation);
                 let task = stale.remove(&id).filter(|task| !task.is_finished());
@@ -94,7 +98,6 @@ impl NodeService {
         let (site, authority) = (&self.inner.shared.site, self.sink_authority());
         let mut all = site.read(|state| state.subscriptions.clone());
         all.retain(|_, subscription| subscription.is_sink());
-        self.inner.sinks.retain(|name| all.contains_key(name));
         let inspect = |(name, mut sink): (String, Subscription)| {
             let mut inspection = self.inner.sinks.inspect(&authority, &name, &sink);
             if let Some(revised) = authority.revision(&name, &sink, &inspection) {
@@ -109,6 +112,17 @@ impl NodeService {
             sinks.iter().map(|(name, sink, inspection)| (name.clone(), (sink.version, inspection.rank))).collect(),
         );
         sinks
+    }
+
+    /// Pauses all sinks if the site's only node has turned out to be an old copy.
+    fn pause_after_rollback(&self) {
+        let shared = &self.inner.shared;
+        if shared.has_unchecked_sinks.load(Ordering::Relaxed) {
+            for (name, sink) in shared.site.read(|state| state.subscriptions.clone()) {
+                self.pause_automatically(&name, sink.version.generation, ROLLED_BACK);
+            }
+            shared.has_unchecked_sinks.store(false, Ordering::Relaxed);
+        }
     }
 
     /// Returns the sink `name` if it is still in `generation`.
@@ -179,16 +193,17 @@ impl NodeService {
         // The scheduler would stop the sink too, but possibly only after one more event.
         let (service, name) = (self.clone(), name.to_owned());
         let is_permitted = move || {
-            service
-                .sink_in_generation(&name, generation)
-                .is_some_and(|sink| service.inspect_sink(&name, &sink).rank > 0)
+            !service.inner.shared.has_unchecked_sinks.load(Ordering::Relaxed)
+                && service
+                    .sink_in_generation(&name, generation)
+                    .is_some_and(|sink| service.inspect_sink(&name, &sink).rank > 0)
         };
         Ok(Sink::new(config, &self.inner.name)?.on_sent(audit).only_while(is_permitted))
     }
 
     fn pause_automatically(&self, name: &str, generation: u64, reason: &str) {
-        let Some(sink) = self.sink_in_generation(name, generation) else { return };
-        if let Some(opened) = &self.inspect_sink(name, &sink).opened {
+        let Some(sink) = self.sink_in_generation(name, generation).filter(Subscription::is_sink) else { return };
+        if let Some(opened) = self.inspect_sink(name, &sink).opened.as_ref().filter(|opened| opened.is_trusted) {
             let paused = sink.paused.clone().or_else(|| Some(reason.to_owned()));
             let mut revised = Subscription { version: sink.version.revised(), paused, ..sink };
             self.sink_authority().authenticate(name, &mut revised, opened);

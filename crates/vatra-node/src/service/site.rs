@@ -5,7 +5,7 @@ use std::sync::PoisonError;
 use vatra_api::{Claim, ClaimRequest, ClaimedAlert, ServiceError, ServiceErrorKind, SiteGroup, SiteMember};
 use vatra_model::schema::enums::Tlp;
 use vatra_model::{RecordId, WallMs};
-use vatra_site::{Command, NoMajority, Outcome, TimeBounds};
+use vatra_site::{CLAIM_MS, Command, NoMajority, Outcome, TimeBounds};
 
 use super::{Inner, NodeService};
 use crate::runtime::clock::wall;
@@ -39,8 +39,12 @@ impl NodeService {
 
     pub(super) async fn claim(&self, alert: RecordId, request: ClaimRequest) -> Result<Claim, ServiceError> {
         let ClaimRequest { by, takes_over } = request;
-        let claim =
-            Command::Claim { alert, by, node: self.inner.name.clone(), at: self.time_bounds().await?, takes_over };
+        let (mut at, is_checked) = self.time_bounds().await?;
+        if !is_checked && let Some(known) = self.inner.shared.site.read(|state| state.claims.get(&alert).cloned()) {
+            // Nothing but this node's own clock says that the claim has expired, so replacing it needs a takeover.
+            at.earliest = at.earliest.min(known.since);
+        }
+        let claim = Command::Claim { alert, by, node: self.inner.name.clone(), at, takes_over };
         match self.propose(claim).await? {
             Outcome::Claimed(claim) => Ok(api_claim(claim)),
             Outcome::Held(claim) => {
@@ -52,8 +56,9 @@ impl NodeService {
         }
     }
 
-    /// Returns bounds on the current time that hold even if this node's clock is wrong.
-    async fn time_bounds(&self) -> Result<TimeBounds, ServiceError> {
+    /// Returns bounds on the current time that hold even if this node's clock is wrong, and whether anything confirms
+    /// the lower one: another node's clock, or enough uptime for every earlier claim to have expired.
+    async fn time_bounds(&self) -> Result<(TimeBounds, bool), ServiceError> {
         let (links, trust) = (self.replica_status().await?.0.links, self.trust());
         let config = self.inner.config.borrow().clone();
         let (mut siblings, mut others) = (Vec::new(), Vec::new());
@@ -64,7 +69,9 @@ impl NodeService {
         // Offsets are measured when a link is established. The monotonic clock reveals a later jump of the wall clock.
         let (now, started) = (self.inner.clock.now(), self.inner.started);
         let steady = WallMs(started.wall.0.saturating_add(now.mono.0.saturating_sub(started.mono.0)));
-        Ok(time_bounds([now.wall, steady], &siblings, &others))
+        let is_only_node = trust.charter().current().members.len() == 1 && trust.nodes().nth(1).is_none();
+        let is_checked = siblings.len() + others.len() > 0 || is_only_node || steady.0 - started.wall.0 >= CLAIM_MS;
+        Ok((time_bounds([now.wall, steady], &siblings, &others), is_checked))
     }
 
     /// Returns this node's view of the site's Raft group.

@@ -72,6 +72,12 @@ impl Subscriptions for NodeService {
                     };
                 }
                 self.check_may_change(&name, known)?;
+                if Settings::of(known).sink.is_some_and(|sink| sink.tlp > caller.clearance()) {
+                    let detail = format!("sink {name} receives a label above the token's clearance");
+                    return Err(ServiceError::new(ServiceErrorKind::NotCleared, detail)
+                        .with_field("name")
+                        .with_remedy("use a token that is cleared for the sink's label"));
+                }
             }
             let mut new = Subscription { client: None, is_unconfirmed: false, ..successor(known, version, &place) };
             if known.is_some_and(|known| known.is_sink() && self.inspect_sink(&name, known).hold.is_some()) {

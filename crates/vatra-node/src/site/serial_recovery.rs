@@ -41,40 +41,50 @@ fn is_caught_up(core: &NodeCore, now: vatra_replica::Now, member: MemberCode, ne
         && (reaches_other_member || is_only_member || !needs_other_member)
 }
 
-/// Returns the highest serial number of this site in each year, among the alerts that changed after `after`.
-fn highest_serials(node: &DriverHandle, member: MemberCode, after: Position) -> anyhow::Result<BTreeMap<u16, u64>> {
+/// The serial numbers that the site has used.
+#[derive(Default)]
+struct UsedSerials {
+    /// The highest number in each year.
+    highest: BTreeMap<u16, u64>,
+    /// Whether this node has leased one of them again.
+    has_overlap: bool,
+}
+
+/// Returns the serial numbers of this site among the alerts that changed after `after`.
+fn used_serials(node: &DriverHandle, member: MemberCode, after: Position) -> anyhow::Result<UsedSerials> {
     let records: Vec<_> = {
         let listing = node.listing.read().unwrap_or_else(PoisonError::into_inner);
         let own =
             listing.all().filter(|row| (row.summary.owner, row.summary.record_kind) == (member, RecordKind::Alert));
         own.filter(|row| row.latest > after).map(|row| row.record).collect()
     };
-    let (snapshot, mut highest) = (node.views.reader.snapshot()?, BTreeMap::new());
+    let (snapshot, mut used) = (node.views.reader.snapshot()?, UsedSerials::default());
     for record in records {
         // A corrupt record is reported when it is served, and must not keep the site from numbering alerts.
         if let Ok(Some(View::Alert(alert))) = node.views.view(&snapshot, record)
             && let Some((year, number)) = alert.serial.as_deref().and_then(|serial| node.serials.parse(serial))
         {
-            let known = highest.entry(year).or_insert(number);
+            used.has_overlap |= node.serials.was_leased_again(record, year, number);
+            let known = used.highest.entry(year).or_insert(number);
             *known = number.max(*known);
         }
     }
-    Ok(highest)
+    Ok(used)
 }
 
 /// Waits until the node has caught up, and then moves the site's counters past every replicated serial number.
 pub(super) async fn run(serials: &SerialNumbers, node: &Arc<DriverHandle>, member: MemberCode) {
     let (site, started_at) = (&node.site, *node.durable.borrow());
     let mut interval = CHECK_INTERVAL.0;
-    let highest = loop {
+    let UsedSerials { highest, has_overlap } = loop {
         let is_recovering = !site.read(|state| state.knows_serials);
         let query = node.query(move |core, now| is_caught_up(core, now, member, is_recovering));
         if let Some(response) = query
             && response.await == Ok(true)
         {
             let (node, after) = (node.clone(), if is_recovering { Position(0) } else { started_at });
-            if let Ok(Ok(highest)) = tokio::task::spawn_blocking(move || highest_serials(&node, member, after)).await {
-                break highest;
+            if let Ok(Ok(used)) = tokio::task::spawn_blocking(move || used_serials(&node, member, after)).await {
+                break used;
             }
         }
         tokio::time::sleep(interval).await;
@@ -82,11 +92,12 @@ pub(super) async fn run(serials: &SerialNumbers, node: &Arc<DriverHandle>, membe
     };
     let unaccounted = || -> BTreeMap<u16, u64> {
         let next = site.read(|state| state.next_serials.clone());
-        let ahead = highest.iter().filter(|(year, number)| next.get(year).is_none_or(|next| *number >= next));
+        let ahead =
+            highest.iter().filter(|(year, number)| has_overlap || next.get(year).is_none_or(|next| *number >= next));
         ahead.map(|(year, number)| (*year, number.saturating_add(1 + SAFETY_GAP))).collect()
     };
     // A sibling's alert can arrive before the lease of its number. An empty lease fetches the leader's counters.
-    while let Some((&year, _)) = unaccounted().first_key_value()
+    while let Some((&year, _)) = unaccounted().first_key_value().filter(|_| !has_overlap)
         && site.write(Command::LeaseSerials { year, count: 0, from: 0 }).await.is_err()
     {
         tokio::time::sleep(CHECK_INTERVAL.1).await;

@@ -3,7 +3,7 @@
 //! The node leases numbers from the site in blocks, so that publishing does not wait for consensus. An alert that is
 //! created while no number is available gets one later, through a separate edit.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -37,6 +37,9 @@ const STARTUP_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Maximum number of queued unnumbered alerts. Further alerts are left to the scan at the next start.
 const UNNUMBERED_MAX: usize = 100_000;
+/// Maximum number of alerts that are remembered until the counters have been checked. Beyond it, the check cannot tell
+/// this node's numbers from older ones, and only compares with the counters.
+const EARLY_ALERTS_MAX: usize = 100_000;
 /// Number of recent changes that are scanned for unnumbered alerts at startup.
 const STARTUP_SCAN_ROWS: usize = 10_000;
 /// Number of alerts that are numbered in one call.
@@ -69,6 +72,14 @@ struct Pool {
     block_size: u32,
     leased_at: Option<Instant>,
     unnumbered: VecDeque<RecordId>,
+    /// Whether the site's counters have been checked against the replicated alerts since the node started.
+    is_confirmed: bool,
+    /// Whether no number may be issued until that check.
+    is_suspended: bool,
+    /// The blocks leased before that check, each with its year.
+    early_blocks: Vec<(u16, Range<u64>)>,
+    /// The alerts numbered before that check.
+    early_alerts: BTreeSet<RecordId>,
 }
 
 impl Pool {
@@ -79,6 +90,10 @@ impl Pool {
     /// Returns whether the next block should be leased.
     fn is_low(&self) -> bool {
         self.remaining() <= u64::from(self.block_size / 2)
+    }
+
+    fn is_tracking(&self) -> bool {
+        !self.is_confirmed && self.early_alerts.len() < EARLY_ALERTS_MAX
     }
 
     fn take(&mut self) -> Option<u64> {
@@ -121,13 +136,19 @@ impl SerialNumbers {
     }
 
     /// Takes and formats the next serial number, if one is available.
-    fn next_serial(&self, now: WallMs) -> Option<String> {
+    fn next_serial(&self, alert: RecordId, now: WallMs) -> Option<String> {
         let origin = self.origin(now);
         let mut pool = self.pool();
+        if pool.is_suspended {
+            return None;
+        }
         if pool.origin != origin {
             pool.blocks.clear();
         }
         let number = pool.take();
+        if number.is_some() && pool.is_tracking() {
+            pool.early_alerts.insert(alert);
+        }
         if pool.is_low() {
             self.wanted.notify_one();
         }
@@ -140,11 +161,29 @@ impl SerialNumbers {
         Some((year.parse().ok()?, rest.strip_prefix(&self.prefix.1)?.parse().ok()?))
     }
 
+    /// Stops issuing numbers until the site's counters have been checked, unless they already have been.
+    pub(super) fn suspend(&self) {
+        let mut pool = self.pool();
+        pool.is_suspended = !pool.is_confirmed;
+    }
+
+    /// Returns whether `alert` has a number that this node has leased again since it started.
+    pub(super) fn was_leased_again(&self, alert: RecordId, year: u16, number: u64) -> bool {
+        let pool = self.pool();
+        pool.is_tracking()
+            && !pool.early_alerts.contains(&alert)
+            && pool.early_blocks.iter().any(|(leased_in, block)| *leased_in == year && block.contains(&number))
+    }
+
     /// Resumes leasing after the site's counters have been checked. If they were too low, the leased blocks are dropped.
     pub(super) fn on_confirmed(&self, were_too_low: bool) {
+        let mut pool = self.pool();
         if were_too_low {
-            self.pool().blocks.clear();
+            pool.blocks.clear();
         }
+        (pool.is_confirmed, pool.is_suspended) = (true, false);
+        (pool.early_blocks, pool.early_alerts) = Default::default();
+        drop(pool);
         self.confirmed.notify_one();
         self.wanted.notify_one();
     }
@@ -210,6 +249,9 @@ impl SerialNumbers {
         pool.block_size = if was_short { count.saturating_mul(2).min(BLOCK_MAX) } else { (count / 2).max(BLOCK_MIN) };
         (pool.origin, pool.leased_at) = (origin, Some(Instant::now()));
         pool.blocks.push_back(first..first + u64::from(count));
+        if pool.is_tracking() {
+            pool.early_blocks.push((origin.1, first..first + u64::from(count)));
+        }
         drop(pool);
         self.refilled.notify_waiters();
         true
@@ -249,7 +291,7 @@ impl SerialNumbers {
         let (mut ops, mut records) = (Vec::new(), Vec::new());
         while ops.len() < NUMBERING_BATCH {
             let Some(record) = self.pool().unnumbered.pop_front() else { break };
-            let Some(serial) = self.next_serial(wall()) else {
+            let Some(serial) = self.next_serial(record, wall()) else {
                 self.pool().unnumbered.push_front(record);
                 break;
             };
@@ -310,7 +352,7 @@ fn unnumbered(views: &Views, own: NodeKey) -> anyhow::Result<Vec<RecordId>> {
 
 impl SerialAllocator for SerialNumbers {
     fn allocate(&self, alert: RecordId, now: WallMs) -> Option<String> {
-        let serial = self.next_serial(now);
+        let serial = self.next_serial(alert, now);
         if serial.is_none() {
             let mut pool = self.pool();
             if pool.unnumbered.len() < UNNUMBERED_MAX {

@@ -9,7 +9,8 @@
 //! - A relay-only node encrypts its sinks for itself. No other node delivers such a *local* sink, and it never receives
 //!   sealed records.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use base64::Engine as _;
@@ -21,16 +22,22 @@ use vatra_model::{Public, WallMs, codec};
 use vatra_replica::Trust;
 use vatra_seal::SettingsKey;
 use vatra_sinks::{SinkConfig, SinkKind};
-use vatra_site::{Subscription, Version};
+use vatra_site::{SUBSCRIPTIONS_MAX, Subscription, Version};
+use vatra_store::replace_file;
 
 use crate::config::retired_keys::{OwnKey, own_keys};
-use crate::config::{NodeConfig, TokenConfig, TokenRole, decode_certificate};
+use crate::config::{NodeConfig, TokenConfig, TokenRole, decode_certificate, read_file};
 use crate::runtime::clock::wall;
 
 /// Domain-separation label of the creator's signature.
 const SIGNATURE_LABEL: &str = "vatra sink v1";
 /// The reason that the creating node records when it pauses a sink because of its token.
 const TOKEN_REVOKED: &str = "the token that created it was removed or lost its permissions";
+
+/// The reason that a site's only node records when it pauses a sink after a rollback.
+pub(crate) const ROLLED_BACK: &str = "this node was rolled back, and the sink may have been removed since";
+/// Name of the file in the node directory that lists the tags of the sinks that the node has accepted.
+const ACCEPTED_FILE: &str = "accepted-sinks";
 
 /// The settings of a subscription that every node of the site can read.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -66,20 +73,15 @@ pub(crate) struct SinkSummary {
     certificate: String,
     /// Name of the creating token.
     pub(crate) token: String,
-}
-
-/// The encrypted part of a sink.
-#[derive(Clone, Serialize, Deserialize)]
-struct Payload {
-    config: SinkConfig,
-    /// Hash of the creating token, so that a new token with the same name does not inherit the sink.
-    token_sha256: [u8; 32],
+    /// Keyed hash of that token, so that a new token with the same name does not inherit the sink. Only the creating
+    /// node can check it, but it can do so even without the sealing key.
+    token_tag: String,
 }
 
 /// A sink that this node has decrypted and authenticated.
 pub(crate) struct OpenedSink {
-    payload: Payload,
-    /// The creator's signature, followed by the encoded payload.
+    config: SinkConfig,
+    /// The creator's signature, followed by the encoded configuration.
     signed: Vec<u8>,
     /// The public sealing key under which the sink is encrypted, or `None` for a local sink.
     key: Option<[u8; 32]>,
@@ -89,7 +91,7 @@ pub(crate) struct OpenedSink {
 
 impl OpenedSink {
     pub(crate) fn config(&self) -> &SinkConfig {
-        &self.payload.config
+        &self.config
     }
 }
 
@@ -126,6 +128,10 @@ fn signed_bytes(name: &str, settings: &str, payload: &[u8]) -> Vec<u8> {
     codec::encode_serde(&(name, settings, payload))
 }
 
+fn token_tag(own: &OwnKey, token: &TokenConfig) -> String {
+    hex::encode(&own.settings.tag(&token.sha256)[..16])
+}
+
 fn tagged_bytes(name: &str, sink: &Subscription) -> Vec<u8> {
     codec::encode_serde(&(name, sink.version, &sink.paused, &sink.settings, &sink.secret))
 }
@@ -148,35 +154,48 @@ impl SinkAuthority {
         name: &str,
         sink: &mut Subscription,
         filter: Vec<String>,
-        config: SinkConfig,
+        config: &SinkConfig,
         token: &TokenConfig,
     ) {
-        let payload = Payload { config, token_sha256: token.sha256 };
-        self.sign(name, sink, filter, &payload, &token.name, self.current_key());
+        let summary = SinkSummary {
+            kind: config.kind,
+            receiver: config.receiver(),
+            tlp: config.tlp,
+            audit: config.audit,
+            is_local: self.current_key().is_none(),
+            certificate: String::new(),
+            token: token.name.clone(),
+            token_tag: token_tag(&self.own[0], token),
+        };
+        self.sign(name, sink, Settings { filter, token: None, sink: Some(summary) }, config, self.current_key());
     }
 
+    /// Signs a sink with this node's current key, and encrypts it with the sealing key `key`.
     fn sign(
         &self,
         name: &str,
         sink: &mut Subscription,
-        filter: Vec<String>,
-        payload: &Payload,
-        token: &str,
+        mut settings: Settings,
+        config: &SinkConfig,
         key: Option<[u8; 32]>,
     ) {
-        let summary = SinkSummary {
-            kind: payload.config.kind,
-            receiver: payload.config.receiver(),
-            tlp: payload.config.tlp,
-            audit: payload.config.audit,
-            is_local: key.is_none(),
-            certificate: BASE64_STANDARD.encode(self.config.certificate.encode()),
-            token: token.to_owned(),
-        };
-        sink.settings = Settings { filter, token: None, sink: Some(summary) }.encode();
-        let payload = serde_json::json!(payload).to_string().into_bytes();
+        if let Some(summary) = &mut settings.sink {
+            summary.certificate = BASE64_STANDARD.encode(self.config.certificate.encode());
+            if let Some(token) = self.creating_token(summary) {
+                summary.token_tag = token_tag(&self.own[0], token);
+            }
+        }
+        sink.settings = settings.encode();
+        let payload = serde_json::json!(config).to_string().into_bytes();
         let signature = self.config.key.secret().sign(SIGNATURE_LABEL, &signed_bytes(name, &sink.settings, &payload));
         self.encrypt(name, sink, &[&signature[..], &payload].concat(), key);
+    }
+
+    /// Returns the token on this node that created a sink, unless it was removed or lost the necessary permissions.
+    fn creating_token(&self, summary: &SinkSummary) -> Option<&TokenConfig> {
+        let token = self.config.api.tokens.iter().find(|token| token.name == summary.token)?;
+        let is_same = self.own.iter().any(|own| token_tag(own, token) == summary.token_tag);
+        (is_same && token.role == TokenRole::Admin && token.tlp >= summary.tlp).then_some(token)
     }
 
     fn encrypt(&self, name: &str, sink: &mut Subscription, signed: &[u8], key: Option<[u8; 32]>) {
@@ -194,21 +213,23 @@ impl SinkAuthority {
 
     /// Returns the automatic change that `sink` needs after its token was revoked or a key was rotated, if any.
     pub(crate) fn revision(&self, name: &str, sink: &Subscription, inspection: &Inspection) -> Option<Subscription> {
-        let opened = inspection.opened.as_ref().filter(|opened| opened.is_trusted && !sink.is_unconfirmed)?;
-        let key = opened.key.map(|key| self.current_key().unwrap_or(key));
         let must_pause = inspection.has_revoked_token && sink.paused.as_deref() != Some(TOKEN_REVOKED);
-        if !must_pause && !inspection.has_retired_creator && key == opened.key {
-            return None;
-        }
         let mut revised = Subscription { version: sink.version.revised(), ..sink.clone() };
         if must_pause {
             revised.paused = Some(TOKEN_REVOKED.to_owned());
         }
-        match inspection.settings.sink.as_ref().filter(|_| inspection.has_retired_creator) {
-            Some(summary) => {
-                self.sign(name, &mut revised, inspection.settings.filter.clone(), &opened.payload, &summary.token, key);
-            }
-            None => self.authenticate(name, &mut revised, opened),
+        let Some(opened) = inspection.opened.as_ref().filter(|opened| opened.is_trusted) else {
+            // Without the sealing key, the pause invalidates the sink's tag, which stops it on every node too.
+            return must_pause.then_some(revised);
+        };
+        let key = opened.key.map(|key| self.current_key().unwrap_or(key));
+        if !must_pause && (sink.is_unconfirmed || (!inspection.has_retired_creator && key == opened.key)) {
+            return None;
+        }
+        if inspection.has_retired_creator {
+            self.sign(name, &mut revised, inspection.settings.clone(), &opened.config, key);
+        } else {
+            self.authenticate(name, &mut revised, opened);
         }
         Some(revised)
     }
@@ -240,9 +261,9 @@ impl SinkAuthority {
             let (signature, payload) = signed.split_first_chunk()?;
             let bytes = signed_bytes(name, &sink.settings, payload);
             Public::new(&creator.key.0).ok()?.verify(SIGNATURE_LABEL, &bytes, signature).ok()?;
-            let payload: Payload = serde_json::from_slice(payload).ok()?;
+            let config = serde_json::from_slice(payload).ok()?;
             let is_current = key == self.trust.charter().sealing_key(self.config.member);
-            Some(OpenedSink { payload, signed, key, is_trusted: is_current || own.is_some() })
+            Some(OpenedSink { config, signed, key, is_trusted: is_current || own.is_some() })
         };
         signed.and_then(verify).ok_or_else(|| "its settings are not authentic".to_owned())
     }
@@ -266,15 +287,10 @@ impl SinkAuthority {
         let own = self.own.iter().position(|own| own.key == creator.key);
         inspection.creator.clone_from(&creator.node);
         inspection.has_retired_creator = own > Some(0);
+        inspection.has_revoked_token = own.is_some() && self.creating_token(summary).is_none();
         match self.open(name, sink, summary, &certificate) {
             Ok(mut opened) => {
                 opened.is_trusted |= was_trusted;
-                let is_creator = |token: &TokenConfig| {
-                    (&token.name, token.sha256) == (&summary.token, opened.payload.token_sha256)
-                        && token.role == TokenRole::Admin
-                        && token.tlp >= opened.config().tlp
-                };
-                inspection.has_revoked_token = own.is_some() && !self.config.api.tokens.iter().any(is_creator);
                 inspection.obstacle = self.obstacle(&opened);
                 inspection.opened = Some(opened);
             }
@@ -286,6 +302,8 @@ impl SinkAuthority {
             Some(format!("the key of node {}, which created it, was revoked", creator.node))
         } else if inspection.has_revoked_token || sink.paused.as_deref() == Some(TOKEN_REVOKED) {
             Some(TOKEN_REVOKED.to_owned())
+        } else if sink.paused.as_deref() == Some(ROLLED_BACK) {
+            sink.paused.clone()
         } else {
             sink.is_unconfirmed.then(|| "it was recovered from a backup, and may have been removed since".to_owned())
         };
@@ -313,6 +331,9 @@ pub(crate) struct SinkInspector {
     own: Arc<Vec<OwnKey>>,
     authority: Mutex<Option<Arc<SinkAuthority>>>,
     inspections: Mutex<BTreeMap<String, CachedInspection>>,
+    /// The tags of the sinks that this node trusts. It continues to trust them after the sealing key has been replaced.
+    accepted: Mutex<BTreeSet<Vec<u8>>>,
+    accepted_path: PathBuf,
 }
 
 struct CachedInspection {
@@ -325,7 +346,11 @@ struct CachedInspection {
 impl SinkInspector {
     pub(crate) fn new(config: &NodeConfig) -> SinkInspector {
         let own = Arc::new(own_keys(&config.dir, &config.key));
-        SinkInspector { own, authority: Mutex::default(), inspections: Mutex::default() }
+        let accepted_path = config.dir.join(ACCEPTED_FILE);
+        // Without the file, sinks under a replaced sealing key need an administrator's approval.
+        let tags = read_file(&accepted_path, SUBSCRIPTIONS_MAX * 32).unwrap_or_default();
+        let accepted = Mutex::new(tags.chunks(32).map(<[u8]>::to_vec).collect());
+        SinkInspector { own, authority: Mutex::default(), inspections: Mutex::default(), accepted, accepted_path }
     }
 
     /// Returns the authority for the given configuration and charter.
@@ -348,17 +373,37 @@ impl SinkInspector {
         if let Some(known) = known.filter(|known| Arc::ptr_eq(&known.authority, authority)) {
             return known.inspection.clone();
         }
-        let was_trusted =
-            known.and_then(|known| known.inspection.opened.as_ref()).is_some_and(|opened| opened.is_trusted);
+        let was_trusted = self.accepted.lock().unwrap_or_else(PoisonError::into_inner).contains(tag);
         let inspection = Arc::new(authority.inspect(name, sink, was_trusted));
         let cached = CachedInspection { authority: authority.clone(), sink: key, inspection: inspection.clone() };
         inspections.insert(name.to_owned(), cached);
         inspection
     }
 
-    /// Drops the decrypted settings of the sinks for which `exists` returns `false`.
-    pub(crate) fn retain(&self, exists: impl Fn(&str) -> bool) {
+    /// Forgets all sinks except `current`, and records which of those this node trusts.
+    pub(crate) async fn remember(&self, current: &[(String, Subscription, Arc<Inspection>)]) {
+        let exists = |name: &String| current.iter().any(|(known, ..)| known == name);
         self.inspections.lock().unwrap_or_else(PoisonError::into_inner).retain(|name, _| exists(name));
+        let bytes = {
+            let mut accepted = self.accepted.lock().unwrap_or_else(PoisonError::into_inner);
+            let is_trusted =
+                |inspection: &Inspection| inspection.opened.as_ref().is_some_and(|opened| opened.is_trusted);
+            let trusted =
+                current.iter().filter(|(_, sink, inspection)| is_trusted(inspection) || accepted.contains(&sink.tag));
+            let tags: BTreeSet<Vec<u8>> =
+                trusted.map(|(_, sink, _)| sink.tag.clone()).filter(|tag| tag.len() == 32).collect();
+            if tags == *accepted {
+                return;
+            }
+            *accepted = tags;
+            Vec::from_iter(accepted.iter().flatten().copied())
+        };
+        let path = self.accepted_path.clone();
+        // The timeout keeps a stalled disk from delaying the scheduler. The write then continues in the background.
+        let write = tokio::task::spawn_blocking(move || replace_file(&path, &bytes));
+        if let Ok(Ok(Err(error))) = tokio::time::timeout(std::time::Duration::from_secs(1), write).await {
+            tracing::warn!(%error, file = ACCEPTED_FILE, "failed to record the accepted sinks");
+        }
     }
 }
 

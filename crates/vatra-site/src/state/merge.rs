@@ -96,7 +96,7 @@ impl SiteState {
             }
         }
         for (name, subscription) in &other.subscriptions {
-            self.merge_subscription(name, subscription, &mut changes);
+            self.merge_subscription(name, subscription, other.evicted_to, &mut changes);
         }
         self.evicted_to = self.evicted_to.max(other.evicted_to);
         changes.counters = counters != self.fragment(&Scope::Counters);
@@ -130,7 +130,7 @@ impl SiteState {
         }
     }
 
-    fn merge_subscription(&mut self, name: &str, other: &Subscription, changes: &mut Changes) {
+    fn merge_subscription(&mut self, name: &str, other: &Subscription, other_evicted_to: u64, changes: &mut Changes) {
         // The tombstone of such an old subscription may have been evicted, so no copy of it proves that it exists.
         let is_ancient = other.version.generation <= self.evicted_to;
         let Some(known) = self.subscriptions.get_mut(name) else {
@@ -148,9 +148,12 @@ impl SiteState {
         }
         let mut merged = if other.definition() > known.definition() { other.clone() } else { known.clone() };
         if other.version.generation == known.version.generation {
-            merged.is_unconfirmed = match is_ancient {
-                true => known.is_unconfirmed || other.is_unconfirmed,
-                false => known.is_unconfirmed && other.is_unconfirmed,
+            // A state that has evicted tombstones of this age overrules one that is too old to know about them.
+            merged.is_unconfirmed = match (is_ancient, other.version.generation <= other_evicted_to) {
+                (false, false) => known.is_unconfirmed && other.is_unconfirmed,
+                (true, false) => known.is_unconfirmed,
+                (false, true) => other.is_unconfirmed,
+                (true, true) => known.is_unconfirmed || other.is_unconfirmed,
             };
             let ahead = if other.progress() > known.progress() { other } else { &*known };
             merged.acknowledgements = ahead.acknowledgements;

@@ -210,11 +210,16 @@ impl Driver {
                 self.shared.metrics.fork_checks_dropped.inc();
                 tracing::debug!(%log, "skipped fork check; too many are pending");
             }
-            Event::NewIncarnation { incarnation, reason } => tracing::warn!(
-                incarnation = incarnations::format_incarnation(incarnation),
-                reason = incarnations::describe_reason(reason),
-                "opened new incarnation; missing entries of the previous one will be fetched from peers"
-            ),
+            Event::NewIncarnation { incarnation, reason } => {
+                tracing::warn!(
+                    incarnation = incarnations::format_incarnation(incarnation),
+                    reason = incarnations::describe_reason(reason),
+                    "opened new incarnation; missing entries of the previous one will be fetched from peers"
+                );
+                if reason == vatra_replica::IncarnationReason::StaleStore {
+                    crate::site::on_rollback(&self.shared);
+                }
+            }
             Event::CharterInstalled { epoch } => {
                 tracing::info!(epoch, "applied charter update");
                 self.shared.charter_changed.notify_one();

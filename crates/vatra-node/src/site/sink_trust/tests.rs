@@ -56,10 +56,12 @@ impl TestSite {
 /// Returns a TLP:RED sink that `node` has written under the sealing key `key`, without any check.
 fn sink(node: &SinkAuthority, key: Option<[u8; 32]>) -> Subscription {
     let config = json!({"kind": "webhook", "url": "https://soar.example/MARKER", "tlp": "red", "secrets": ["MARKER"]});
-    let token = &node.config.api.tokens[0];
-    let payload = Payload { config: serde_json::from_value(config).unwrap(), token_sha256: token.sha256 };
+    let config: SinkConfig = serde_json::from_value(config).unwrap();
     let mut sink = Subscription { version: Version::after(0, WallMs(5)), ..Subscription::default() };
-    node.sign("soar", &mut sink, Vec::new(), &payload, &token.name, key.map(|key| public_key(&key)));
+    node.create("soar", &mut sink, Vec::new(), &config, &node.config.api.tokens[0]);
+    let mut settings = Settings::of(&sink);
+    settings.sink.as_mut().unwrap().is_local = key.is_none();
+    node.sign("soar", &mut sink, settings, &config, key.map(|key| public_key(&key)));
     sink
 }
 
@@ -106,6 +108,19 @@ fn reading_node_cannot_name_another_node_as_creator() {
     let (honest, mut thief) = (site.node("a", &[NEW_KEY]), site.node("b", &[NEW_KEY]));
     Arc::make_mut(&mut thief.config).certificate = honest.config.certificate.clone();
     assert!(honest.inspect("soar", &sink(&thief, Some(NEW_KEY)), false).opened.is_none());
+}
+
+#[test]
+fn creator_pauses_sink_of_revoked_token_even_without_the_sealing_key() {
+    let site = TestSite::new();
+    let (mut creator, other) = (site.node("a", &[NEW_KEY]), site.node("b", &[NEW_KEY]));
+    let sink = sink(&creator, Some(NEW_KEY));
+    creator.sealing.clear();
+    assert!(creator.revision("soar", &sink, &creator.inspect("soar", &sink, false)).is_none());
+    Arc::make_mut(&mut creator.config).api.tokens[0].sha256 = [0; 32];
+    let paused = creator.revision("soar", &sink, &creator.inspect("soar", &sink, false)).unwrap();
+    let inspection = other.inspect("soar", &paused, true);
+    assert_eq!((inspection.rank, inspection.hold.as_deref()), (0, Some(TOKEN_REVOKED)));
 }
 
 #[test]
