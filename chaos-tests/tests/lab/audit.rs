@@ -220,6 +220,7 @@ fn refusals_and_failed_authentication_are_logged() -> Result<()> {
         "readSubmission forbidden [SUBMISSION]",
         "erase forbidden [ID]",
         "updateAlert forbidden [ID]",
+        "changeLabel forbidden [ID,from=amber,to=green]",
         "createAlerts done []",
         "createAlerts forbidden []",
         "publishAlert forbidden [ID]",
