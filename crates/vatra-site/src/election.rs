@@ -41,6 +41,8 @@ pub enum Deliverer {
     Outdated,
     /// The offers of some siblings are still pending.
     Undecided,
+    /// This node was restored from a backup and has not been able to rejoin its site, so its sinks may be outdated.
+    Unconfirmed,
 }
 
 /// A node's version of a sink, and its ability to deliver that version.
@@ -68,6 +70,8 @@ struct Polls {
     siblings: BTreeMap<NodeKey, (Offers, Instant)>,
     /// Whether this node has heard from enough siblings since it started, or has stopped waiting for them.
     is_ready: bool,
+    /// Whether this node is still waiting for them after the startup timeout, because it was restored.
+    is_overdue: bool,
 }
 
 /// The offers of this node and of its siblings.
@@ -111,6 +115,9 @@ impl Election {
 
     pub(crate) fn deliverer(&self, me: NodeKey, name: &str) -> Deliverer {
         let polls = self.polls();
+        if !polls.is_ready && polls.is_overdue {
+            return Deliverer::Unconfirmed;
+        }
         let Some((own, since)) = polls.own.get(name).filter(|_| polls.is_ready) else { return Deliverer::Undecided };
         let own_bid = (own.rank.unwrap_or(0), polls.led_term, Reverse(me));
         let (mut best, mut is_pending) = (own_bid, false);
@@ -169,6 +176,7 @@ pub(crate) async fn poll_siblings(shared: Arc<Shared>, is_restored: bool) {
             let mut polls = shared.election.polls();
             polls.siblings.retain(|key, _| siblings.iter().any(|sibling| sibling.key == *key && sibling.is_linked));
             polls.is_ready |= (has_majority && heard.len() > asked) || may_proceed_alone;
+            polls.is_overdue = started.elapsed() >= STARTUP_TIMEOUT;
         }
         shared.election.polled.send_replace(());
         // Poll again after either a change or the interval.

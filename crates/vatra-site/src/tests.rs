@@ -429,7 +429,7 @@ async fn restored_node_delivers_nothing_until_it_reaches_its_site() {
     let three = world.restore(3, three, world.back_up(3), false).await;
     three.offer(BTreeMap::from([("siem".to_owned(), (version, 2))]));
     sleep(Duration::from_secs(60)).await;
-    assert_eq!(three.deliverer("siem"), Deliverer::Undecided);
+    assert_eq!(three.deliverer("siem"), Deliverer::Unconfirmed);
     drop(two);
 }
 

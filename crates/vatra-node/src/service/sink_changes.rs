@@ -134,8 +134,11 @@ impl NodeService {
         // After a key rotation, the creator has a version with its new key before the other nodes do.
         let hold = inspection.hold.clone().filter(|_| deliverer != Deliverer::Outdated);
         let is_running = hold.is_none() && sink.paused.is_none();
-        let obstacle =
-            inspection.obstacle.clone().filter(|_| is_running && (deliverer == Deliverer::Nobody || summary.audit));
+        let obstacle = match deliverer {
+            _ if !is_running => None,
+            Deliverer::Unconfirmed => Some("delivery waits until the restored node has rejoined its site".to_owned()),
+            _ => inspection.obstacle.clone().filter(|_| deliverer == Deliverer::Nobody || summary.audit),
+        };
         let Report { failing, dead_letters } = report(sink);
         let failing = if summary.audit { self.inner.shared.audit.sink_failures().get(name).cloned() } else { failing };
         // A node is not expected to forward its log to the audit sinks of nodes that it cannot trust or decrypt.
@@ -145,7 +148,7 @@ impl NodeService {
             _ if summary.audit => None,
             Deliverer::Me => Some(self.inner.name.clone()),
             Deliverer::Sibling(key) => self.trust().node(&key).map(|node| node.node.clone()),
-            Deliverer::Nobody | Deliverer::Outdated | Deliverer::Undecided => None,
+            Deliverer::Nobody | Deliverer::Outdated | Deliverer::Undecided | Deliverer::Unconfirmed => None,
         };
         let status = SinkStatus {
             kind: summary.kind,
