@@ -59,12 +59,13 @@ pub fn in_message(node: &Node, message: &Message) -> Option<String> {
     // but removes nothing from the disk.
     let is_stored = |log: &LogId, height: u64| height.checked_sub(1).is_none_or(|seq| disk.has_seq(log, seq));
     let was_early = |log: &LogId, height: u64| early(log, height).filter(|_| !is_stored(log, height));
+    // A fork can also be proved later in the round that built a frontier or an announcement.
+    let was_early_in_round = |log: &LogId, height: u64| {
+        if disk.forks.contains_key(log) { was_early(log, height) } else { early(log, height) }
+    };
     match message {
-        // A fork can also be proved later in the round that built the frontier.
-        Message::Frontier(digest) => digest.heads.iter().find_map(|(log, height, _)| {
-            if disk.forks.contains_key(log) { was_early(log, *height) } else { early(log, *height) }
-        }),
-        Message::Have { heights } => heights.iter().find_map(|(log, height)| early(log, *height)),
+        Message::Frontier(digest) => digest.heads.iter().find_map(|(log, height, _)| was_early_in_round(log, *height)),
+        Message::Have { heights } => heights.iter().find_map(|(log, height)| was_early_in_round(log, *height)),
         Message::Beacon(signed) => {
             let beacon = signed.beacon().ok()?;
             let own = beacon.node == node.key();
