@@ -199,6 +199,10 @@ async fn skipped_events_are_reemitted_after_repair() {
         .expect("operation succeeds");
     let digest = |node: &Node| node.shared.state.borrow().digest;
     wait_until("all alerts have replicated", || digest(&lt) == digest(&ua)).await;
+    // The digest and the metrics change shortly before the driver notifies subscribers.
+    let is_announced =
+        |node: &Node| node.shared.views.reader.last_position().ok() == Some(*node.shared.durable.borrow());
+    wait_until("subscribers are notified", || is_announced(&lt)).await;
     let (all, end) = read_events(&lt, Position(0));
     assert_eq!((all.len() as u64, end), (301, *lt.shared.durable.borrow()));
     lt.stop().await;
@@ -216,6 +220,7 @@ async fn skipped_events_are_reemitted_after_repair() {
     lt.stop().await;
     let (ua, lt) = (start(&ua_dir).await, start(&lt_dir).await);
     wait_until("the events are re-emitted", || lt.shared.metrics.reemitted.get() == seqs.len() as u64).await;
+    wait_until("subscribers are notified again", || is_announced(&lt)).await;
     let (again, end) = read_events(&lt, cursor);
     let skipped: Vec<ChangeId> = all.iter().filter(|change| !before.contains(change)).copied().collect();
     assert_eq!(again, skipped, "exactly the skipped events must be re-emitted");
