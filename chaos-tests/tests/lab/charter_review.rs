@@ -1,4 +1,4 @@
-//! Review of charter drafts: signers see what the signed fields and verified certificates say, whoever wrote the draft.
+//! Review of charter drafts: the display derives only from signed fields and verified certificates.
 
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Write};

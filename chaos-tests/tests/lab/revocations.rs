@@ -27,8 +27,8 @@ fn revoke(lab: &Lab, index: usize, node: &str, keep: &str) -> anyhow::Result<Pat
     let (draft, charter) = (dir.join("draft-2"), dir.join("charter-2.vatra"));
     let current = path_arg(&lab.node(index).dir().join("charter.vatra"));
     lab.vatra(["charter", "new", "--from", &current, "--out", &path_arg(&draft)])?.expect_code(0)?;
-    let unknown = lab.cli(index).run(["charter", "revoke", &path_arg(&draft), "nobody-7"])?;
-    ensure!(unknown.code == Some(2) && unknown.stderr.contains("nobody-7"), "{} {}", unknown.stdout, unknown.stderr);
+    let unknown = lab.cli(index).run(["charter", "revoke", &path_arg(&draft), "unknown-7"])?;
+    ensure!(unknown.code == Some(2) && unknown.stderr.contains("unknown-7"), "{} {}", unknown.stdout, unknown.stderr);
     let revoked = lab.cli(index).run(["charter", "revoke", &path_arg(&draft), node, "--keep", keep])?.expect_code(0)?;
     ensure!(revoked.stdout.contains("revoking node key"), "{}", revoked.stdout);
     let again = lab.cli(index).run(["charter", "revoke", &path_arg(&draft), node])?;

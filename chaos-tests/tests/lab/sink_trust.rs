@@ -216,7 +216,7 @@ fn allowlist_restricts_new_and_existing_sinks() -> anyhow::Result<()> {
 }
 
 #[test]
-fn client_cannot_crowd_out_sinks() -> anyhow::Result<()> {
+fn client_cannot_exhaust_subscriptions_or_block_sinks() -> anyhow::Result<()> {
     let (site, receiver) = (SiteLab::start(1)?, Receiver::start()?);
     let wallboard = site.token(0, "wallboard", "subscriber", "clear")?;
     for number in 0..10 {

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use crate::clocks::set_clock;
 use crate::site_lab::{SECONDS_MAX, SiteLab, alert, has_seen};
 
-/// Changes one sink and removes another, restores one node from an earlier backup, and checks that both changes stand.
+/// Changes one sink and removes another, restores one node from an earlier backup, and checks that both changes persist.
 fn check_restore(size: usize, is_leader: bool, is_new_disk: bool) -> anyhow::Result<()> {
     let (mut site, old, new) = (SiteLab::start(size)?, Receiver::start()?, Receiver::start()?);
     let restored = (site.wait_for_group()? + usize::from(!is_leader)) % size;
@@ -36,7 +36,7 @@ fn check_restore(size: usize, is_leader: bool, is_new_disk: bool) -> anyhow::Res
     site.deliver(&new, "After the restore", "red")?;
     site.wait("the earlier alert", || Ok(has_seen(&new, "During the restore")))?;
     for index in 0..size {
-        site.wait("the removal to stand", || Ok(site.subscription(index, "removed")?.is_null()))?;
+        site.wait("the removal after the restore", || Ok(site.subscription(index, "removed")?.is_null()))?;
         assert!(!site.reports(index, "site-state-lost")?);
     }
     assert_eq!(old.count(), 0);

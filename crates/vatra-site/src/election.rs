@@ -36,7 +36,7 @@ pub enum Deliverer {
     /// Another node of the site.
     Sibling(NodeKey),
     /// No reachable node is able to deliver the sink.
-    Nobody,
+    NoCandidate,
     /// A sibling has a newer version of the sink, or has removed it. This node must not deliver its own version.
     Outdated,
     /// The offers of some siblings are still pending.
@@ -59,16 +59,16 @@ pub(crate) struct Offers {
     sinks: BTreeMap<String, Offer>,
     /// The last Raft term in which the node was the leader. Among nodes of equal rank, the latest leader is preferred,
     /// because Raft detects its failure within a second.
-    led_term: u64,
+    last_leader_term: u64,
 }
 
 #[derive(Debug, Default)]
 struct Polls {
     /// This node's offers, each with the time at which it first evaluated that version.
     own: BTreeMap<String, (Offer, Instant)>,
-    led_term: u64,
+    last_leader_term: u64,
     siblings: BTreeMap<NodeKey, (Offers, Instant)>,
-    /// Whether this node has heard from enough siblings since it started, or has stopped waiting for them.
+    /// Whether this node has received offers from enough siblings since it started, or has stopped waiting for them.
     is_ready: bool,
     /// Whether this node is still waiting for them after the startup timeout, because it was restored.
     is_overdue: bool,
@@ -87,8 +87,8 @@ impl Election {
         self.polls.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn set_led_term(&self, term: u64) {
-        self.polls().led_term = term;
+    pub(crate) fn set_last_leader_term(&self, term: u64) {
+        self.polls().last_leader_term = term;
     }
 
     pub(crate) fn set_ranks(&self, ranks: BTreeMap<String, (Version, u8)>) {
@@ -110,7 +110,7 @@ impl Election {
             let own = polls.own.get(&name).filter(|(offer, _)| offer.version == version);
             (name, own.map_or(Offer { version, rank: None }, |(offer, _)| *offer))
         };
-        Offers { sinks: names.into_iter().map(offer).collect(), led_term: polls.led_term }
+        Offers { sinks: names.into_iter().map(offer).collect(), last_leader_term: polls.last_leader_term }
     }
 
     pub(crate) fn deliverer(&self, me: NodeKey, name: &str) -> Deliverer {
@@ -119,7 +119,7 @@ impl Election {
             return Deliverer::Unconfirmed;
         }
         let Some((own, since)) = polls.own.get(name).filter(|_| polls.is_ready) else { return Deliverer::Undecided };
-        let own_bid = (own.rank.unwrap_or(0), polls.led_term, Reverse(me));
+        let own_bid = (own.rank.unwrap_or(0), polls.last_leader_term, Reverse(me));
         let (mut best, mut is_pending) = (own_bid, false);
         for (key, (offers, _)) in polls.siblings.iter().filter(|(_, (_, at))| at.elapsed() < OFFER_LIFETIME) {
             let offer = offers.sinks.get(name).copied().unwrap_or_default();
@@ -127,14 +127,14 @@ impl Election {
                 return Deliverer::Outdated;
             }
             match offer.rank.filter(|_| offer.version == own.version) {
-                Some(rank) => best = best.max((rank, offers.led_term, Reverse(*key))),
-                None => is_pending |= own_bid.0 == 0 || (own_bid.0, offers.led_term, Reverse(*key)) > own_bid,
+                Some(rank) => best = best.max((rank, offers.last_leader_term, Reverse(*key))),
+                None => is_pending |= own_bid.0 == 0 || (own_bid.0, offers.last_leader_term, Reverse(*key)) > own_bid,
             }
         }
         match best {
             (1.., _, Reverse(key)) if key != me => Deliverer::Sibling(key),
             _ if is_pending && since.elapsed() < EVALUATION_TIMEOUT => Deliverer::Undecided,
-            (0, ..) => Deliverer::Nobody,
+            (0, ..) => Deliverer::NoCandidate,
             _ => Deliverer::Me,
         }
     }
@@ -160,22 +160,22 @@ pub(crate) async fn poll_siblings(shared: Arc<Shared>, is_restored: bool) {
             calls.spawn(async move { (key, rpc.call(key, request, POLL_INTERVAL).await) });
         }
         let asked = calls.len();
-        let mut heard = vec![shared.me];
+        let mut responders = vec![shared.me];
         while let Some(response) = calls.join_next().await {
             if let Ok((key, Some(Response::Offers(offers)))) = response {
-                heard.push(key);
+                responders.push(key);
                 shared.election.polls().siblings.insert(key, (offers, Instant::now()));
             }
         }
         // Every committed removal is known to a majority of the voters.
         let voters: Vec<NodeKey> =
             shared.members().into_iter().filter(|(_, votes)| *votes).map(|(key, _)| key).collect();
-        let has_majority = voters.iter().filter(|voter| heard.contains(voter)).count() * 2 > voters.len();
+        let has_majority = voters.iter().filter(|voter| responders.contains(voter)).count() * 2 > voters.len();
         let may_proceed_alone = started.elapsed() >= STARTUP_TIMEOUT && !(is_restored && voters.is_empty());
         {
             let mut polls = shared.election.polls();
             polls.siblings.retain(|key, _| siblings.iter().any(|sibling| sibling.key == *key && sibling.is_linked));
-            polls.is_ready |= (has_majority && heard.len() > asked) || may_proceed_alone;
+            polls.is_ready |= (has_majority && responders.len() > asked) || may_proceed_alone;
             polls.is_overdue = started.elapsed() >= STARTUP_TIMEOUT;
         }
         shared.election.polled.send_replace(());

@@ -300,7 +300,7 @@ impl Site {
     pub async fn write(&self, command: Command) -> Result<Outcome, NoMajority> {
         let outcome = Site::commit(&self.shared, &command).await?;
         if matches!(command, Command::Put { .. } | Command::Remove { .. } | Command::Release { .. }) {
-            // Once the caller has been told, no restore may undo the change. After a timeout, the save continues.
+            // A restore must not undo a change that has been acknowledged. After a timeout, the save continues.
             let _ = timeout(SAVE_TIMEOUT, self.shared.ledger.flushed()).await;
         }
         Ok(outcome)

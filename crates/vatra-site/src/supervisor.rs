@@ -160,7 +160,7 @@ impl Supervisor {
         let membership = RaftIdentity { id: u64::from_le_bytes(id), incarnation: self.incarnation };
         log_store::reset(host, &rows, membership).await.map_err(|error| error.to_string())?;
         self.shared.applied.replace(SiteState::default());
-        self.shared.election.set_led_term(0);
+        self.shared.election.set_last_leader_term(0);
         Ok(())
     }
 
@@ -223,7 +223,7 @@ impl Supervisor {
             }
             monitor.allow_elections(&metrics).await;
             if metrics.current_leader == Some(monitor.member.id) {
-                self.shared.election.set_led_term(metrics.current_term);
+                self.shared.election.set_last_leader_term(metrics.current_term);
                 self.maintain_group(&monitor, &metrics).await;
             }
             if metrics.current_leader.is_some() && self.shared.applied.read(|state| state.founded.is_some()) {

@@ -399,7 +399,7 @@ async fn best_offer_delivers_whichever_node_leads() {
     lock(&world.partitioned).insert(key(3));
     wait_until("each partition delivers", || deliverers() == [second, Deliverer::Me, Deliverer::Me]).await;
     lock(&world.partitioned).insert(key(2));
-    wait_until("the first node reports that nobody can deliver", || deliverers()[0] == Deliverer::Nobody).await;
+    wait_until("the first node finds no candidate", || deliverers()[0] == Deliverer::NoCandidate).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -412,6 +412,7 @@ async fn node_that_missed_a_removal_never_delivers_after_restart() {
     set_sink(&one, "siem", None).await;
     let three = world.start(3, 1);
     three.offer(BTreeMap::from([("siem".to_owned(), (version, 2))]));
+    assert_eq!(sinks(&three), ["secret"], "the node must start with the outdated sink");
     while !sinks(&three).is_empty() {
         assert_ne!(three.deliverer("siem"), Deliverer::Me);
         sleep(Duration::from_millis(1)).await;

@@ -63,7 +63,7 @@ impl Verifier {
         match &first {
             None => faults.push("the audit log has no readable lines".to_owned()),
             Some(first) if first.n == 1 => {}
-            // Anybody who can delete a file can also append a `rotateLog` line. The time of the first line cannot be
+            // Write access to the directory also permits appending a `rotateLog` line. The time of the first line cannot be
             // forged, because a recorded head covers it.
             Some(first) if is_rotated && first.at.plus(RETENTION_MS) <= now => {}
             Some(first) => faults.push(format!("the lines before line {} were removed, but not by rotation", first.n)),

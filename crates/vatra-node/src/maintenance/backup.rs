@@ -118,7 +118,7 @@ pub fn back_up(config: &NodeConfig, to: &Path, now: WallMs) -> anyhow::Result<Ma
 }
 
 fn back_up_from(config: &NodeConfig, store: &Path, to: &Path, now: WallMs) -> anyhow::Result<Manifest> {
-    // Create the directory exclusively, so that nobody else can have prepared it.
+    // Create the directory exclusively, so that another user cannot supply an existing one.
     as_owner(to, || {
         to.parent().map_or(Ok(()), create_private_dir).with_context(|| display_path(to))?;
         match fs::DirBuilder::new().mode(0o700).create(to) {

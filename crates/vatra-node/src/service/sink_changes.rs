@@ -137,7 +137,7 @@ impl NodeService {
         let obstacle = match deliverer {
             _ if !is_running => None,
             Deliverer::Unconfirmed => Some("delivery waits until the restored node has rejoined its site".to_owned()),
-            _ => inspection.obstacle.clone().filter(|_| deliverer == Deliverer::Nobody || summary.audit),
+            _ => inspection.obstacle.clone().filter(|_| deliverer == Deliverer::NoCandidate || summary.audit),
         };
         let Report { failing, dead_letters } = report(sink);
         let failing = if summary.audit { self.inner.shared.audit.sink_failures().get(name).cloned() } else { failing };
@@ -148,7 +148,7 @@ impl NodeService {
             _ if summary.audit => None,
             Deliverer::Me => Some(self.inner.name.clone()),
             Deliverer::Sibling(key) => self.trust().node(&key).map(|node| node.node.clone()),
-            Deliverer::Nobody | Deliverer::Outdated | Deliverer::Undecided | Deliverer::Unconfirmed => None,
+            Deliverer::NoCandidate | Deliverer::Outdated | Deliverer::Undecided | Deliverer::Unconfirmed => None,
         };
         let status = SinkStatus {
             kind: summary.kind,

@@ -66,7 +66,9 @@ impl NodeService {
                     Deliverer::Undecided => task.is_some() && inspection.rank > 0,
                     // Every node that can forwards its own audit log.
                     Deliverer::Sibling(_) if is_audit => inspection.rank > 0,
-                    Deliverer::Sibling(_) | Deliverer::Nobody | Deliverer::Outdated | Deliverer::Unconfirmed => false,
+                    Deliverer::Sibling(_) | Deliverer::NoCandidate | Deliverer::Outdated | Deliverer::Unconfirmed => {
+                        false
+                    }
                 };
                 if is_wanted {
                     let span = tracing::warn_span!("sink", name);

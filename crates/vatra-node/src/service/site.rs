@@ -49,7 +49,10 @@ impl NodeService {
             Outcome::Claimed(claim) => Ok(api_claim(claim)),
             Outcome::Held(claim) => {
                 let detail = format!("{} has claimed this alert since {}", claim.by, claim.since);
-                let remedy = format!("ask them to release it, or take it over with \"takes_over\": {}", claim.token);
+                let remedy = format!(
+                    "ask the claimant to release the claim, or override it with \"takes_over\": {}",
+                    claim.token
+                );
                 Err(ServiceError::new(ServiceErrorKind::Conflict, detail).with_remedy(remedy))
             }
             other => Err(outcome_error(&other, "claims")),

@@ -1,7 +1,7 @@
 //! Merging of site states as a state-based CRDT (ADR 0060).
 //!
 //! Raft orders the commands within one group, but a site outlives its groups: nodes are restored, disks are replaced,
-//! and groups that were created separately meet. Every item therefore has a version, and a merge keeps the higher one.
+//! and separately created groups merge. Every item therefore has a version, and a merge keeps the higher one.
 //! An old copy of the state can be merged at any time without undoing anything.
 
 use vatra_model::{RecordId, WallMs};
@@ -132,12 +132,12 @@ impl SiteState {
 
     fn merge_subscription(&mut self, name: &str, other: &Subscription, other_evicted_to: u64, changes: &mut Changes) {
         // The tombstone of such an old subscription may have been evicted, so no copy of it proves that it exists.
-        let is_ancient = other.version.generation <= self.evicted_to;
+        let predates_eviction = other.version.generation <= self.evicted_to;
         let Some(known) = self.subscriptions.get_mut(name) else {
             let is_removed = self.removed.get(name) > Some(&other.version.generation);
             if !is_removed && self.subscriptions.len() < SUBSCRIPTIONS_MAX {
                 self.removed.remove(name);
-                let new = Subscription { is_unconfirmed: other.is_unconfirmed || is_ancient, ..other.clone() };
+                let new = Subscription { is_unconfirmed: other.is_unconfirmed || predates_eviction, ..other.clone() };
                 self.subscriptions.insert(name.to_owned(), new);
                 changes.definitions = true;
             }
@@ -149,7 +149,7 @@ impl SiteState {
         let mut merged = if other.definition() > known.definition() { other.clone() } else { known.clone() };
         if other.version.generation == known.version.generation {
             // A state that has evicted tombstones of this age overrules one that is too old to know about them.
-            merged.is_unconfirmed = match (is_ancient, other.version.generation <= other_evicted_to) {
+            merged.is_unconfirmed = match (predates_eviction, other.version.generation <= other_evicted_to) {
                 (false, false) => known.is_unconfirmed && other.is_unconfirmed,
                 (true, false) => known.is_unconfirmed,
                 (false, true) => other.is_unconfirmed,
