@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use chaos_tests::lab::usage;
 use sha2::{Digest, Sha256};
-use vatra_model::change::{Change, Op, Value};
+use vatra_model::change::{Change, Op, Source, Value};
 use vatra_model::limits::FRAME_INFLATED_BYTES_MAX;
 use vatra_model::pack::Packer;
 use vatra_model::wire::Message;
@@ -173,6 +173,7 @@ fn automerge_chunks_are_rejected_or_treated_as_text() {
         let text: String = chunk.iter().map(|byte| char::from(*byte)).collect();
         let op = Op::Set { field: "title".into(), value: Value::Text(text.clone()) };
         let edit = vatra_model::change::Edit {
+            source: Source::Person,
             audience: None,
             record: vatra_model::RecordId([1; 16]),
             section: vatra_model::SectionId::Core,

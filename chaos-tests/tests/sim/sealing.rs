@@ -7,7 +7,7 @@ use chaos_tests::sim::checks::s9_sealed;
 use chaos_tests::sim::disk::Keep;
 use chaos_tests::sim::rng::SimRng;
 use chaos_tests::sim::world::{Setup, Topology, World, seeds};
-use vatra_model::change::{LogOpen, LogSealing};
+use vatra_model::change::{LogOpen, LogSealing, Source};
 use vatra_model::draft::{AlertDraft, AlertPatch, ResponseDraft};
 use vatra_model::pack::Packer;
 use vatra_model::schema::enums::{AlertKind, Sector, Severity, Tlp};
@@ -282,7 +282,8 @@ fn all_readers_quarantine_invalid_sealed_changes_identically() {
     let alert = |number| Change::Create(create(&world, &[1, 0, 2], number));
     let ops = vec![Op::Set { field: "note".into(), value: Value::Text("from outside".into()) }];
     let section = SectionId::Response(world.nodes[1].site.member);
-    let intrusion = Change::Edit(Edit { record, section, deps: Vec::new(), ops, audience: None });
+    let intrusion =
+        Change::Edit(Edit { record, section, deps: Vec::new(), ops, source: Source::Person, audience: None });
     let mut one_wrap_more = odd.sealing();
     one_wrap_more.wraps.extend([7; 80]);
     let acts = [

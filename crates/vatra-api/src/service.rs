@@ -6,6 +6,7 @@ use std::sync::Arc;
 use schemars::JsonSchema;
 use serde::Serialize;
 use sha2::{Digest, Sha256};
+use vatra_model::change::Source;
 use vatra_model::draft::{AlertDraft, AlertPatch, ContactDraft, ContactPatch, ResponseDraft};
 use vatra_model::schema::enums::Tlp;
 use vatra_model::view::Summary;
@@ -467,6 +468,8 @@ pub struct HistoryItem {
     /// Name of the API token that requested the change, as recorded by that node. Names in `ops` come from the request
     /// and are not verified. Null if the node made the change itself.
     pub token: Option<String>,
+    /// What caused the change.
+    pub source: Source,
     /// Log that contains the entry.
     pub log: LogId,
     /// Sequence number of the entry.

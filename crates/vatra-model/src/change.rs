@@ -11,6 +11,8 @@ mod keys;
 use std::fmt;
 
 use minicbor::{Decoder, Encoder};
+use schemars::JsonSchema;
+use serde::Serialize;
 use thiserror::Error;
 
 use decode::{RawChange, find_token_name};
@@ -91,6 +93,49 @@ pub enum IdSource {
     External(String),
 }
 
+/// What caused a change. Automatic changes lose every conflict with a person's (ADR 0072).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+#[schemars(rename = "ChangeSource")]
+#[repr(u8)]
+pub enum Source {
+    /// A request that states what the record should contain.
+    #[default]
+    Person = 0,
+    /// A copy of an item from another system, identified by its external id.
+    Import = 1,
+    /// The node's own bookkeeping, such as a serial number or an exercise receipt.
+    System = 2,
+}
+
+impl Source {
+    /// Returns the source with this number. A number from a newer version counts as [`Source::System`].
+    #[must_use]
+    pub fn from_number(number: u64) -> Source {
+        match number {
+            0 => Source::Person,
+            1 => Source::Import,
+            _ => Source::System,
+        }
+    }
+
+    /// Returns whether no person chose the content of the change.
+    #[must_use]
+    pub fn is_automatic(self) -> bool {
+        self != Source::Person
+    }
+}
+
+impl IdSource {
+    /// Returns the source of a draft with this id source: a draft with an external id is an import.
+    pub(crate) fn source(&self) -> Source {
+        match self {
+            IdSource::Nonce(_) => Source::Person,
+            IdSource::External(_) => Source::Import,
+        }
+    }
+}
+
 /// Creation of a record: its identity and initial field values.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Create {
@@ -102,6 +147,8 @@ pub struct Create {
     pub id_source: IdSource,
     /// Operations that set the initial values.
     pub ops: Vec<Op>,
+    /// What caused the change.
+    pub source: Source,
     /// Audience of the containing log, or `None` for the federation. Not encoded: see [`Change::with_audience`].
     pub audience: Option<Audience>,
 }
@@ -118,6 +165,8 @@ pub struct Edit {
     pub deps: Vec<ChangeId>,
     /// Operations, applied in order.
     pub ops: Vec<Op>,
+    /// What caused the change.
+    pub source: Source,
     /// Audience of the containing log, as in [`Create`].
     pub audience: Option<Audience>,
 }
@@ -251,6 +300,15 @@ impl Change {
         self
     }
 
+    /// Sets the source of a create or edit.
+    #[must_use]
+    pub fn with_source(mut self, cause: Source) -> Change {
+        if let Change::Create(Create { source, .. }) | Change::Edit(Edit { source, .. }) = &mut self {
+            *source = cause;
+        }
+        self
+    }
+
     /// Returns the audience of the log that the change belongs in, or `None` for the federation.
     #[must_use]
     pub fn audience(&self) -> Option<&Audience> {
@@ -351,7 +409,8 @@ mod tests {
     fn token_name_is_optional_and_does_not_affect_decoding() {
         let ops = vec![Op::Add { set: "sectors".into(), key: "energy".into(), value: Value::Bool(true) }];
         let (record, deps) = (RecordId([1; 16]), vec![ChangeId([2; 16])]);
-        let change = Change::Edit(Edit { record, section: SectionId::Core, deps, ops, audience: None });
+        let change =
+            Change::Edit(Edit { record, section: SectionId::Core, deps, ops, source: Source::Person, audience: None });
         for (written, read) in [(None, None), (Some("night desk"), Some("night desk")), (Some("two\nlines"), None)] {
             let bytes = change.encode_attributed(written);
             assert_eq!((Change::decode(&bytes).as_ref(), Change::token_name(&bytes)), (Ok(&change), read));

@@ -6,7 +6,7 @@
 use std::fmt;
 
 use crate::audience::Audience;
-use crate::change::{Create, IdSource, RecordKind, record_id};
+use crate::change::{Create, IdSource, RecordKind, Source, record_id};
 use crate::ids::{MemberCode, RecordId};
 
 /// The alert and part number from which a part's record id is derived.
@@ -62,6 +62,7 @@ pub fn part_id(name: PartName, writers: &[MemberCode], owner: MemberCode, audien
         writers: writers.to_vec(),
         id_source: name.id_source(),
         ops: Vec::new(),
+        source: Source::Person,
         audience,
     };
     record_id(owner, &create)

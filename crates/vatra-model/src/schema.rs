@@ -186,7 +186,7 @@ const RESPONSE: &[(&str, Rule)] = &[
     ("acknowledged", LATEST),
     ("advisories", ADD_WINS),
     ("agreement", NEWEST),
-    ("answered", NEWEST),
+    ("answered", HIGHEST),
     ("assessment", NEWEST),
     ("assistance", NEWEST),
     ("assistance_text", NEWEST),

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use vatra_model::change::Source;
 use vatra_model::schema::enums::{AlertStatus, Tlp};
 use vatra_model::{ChangeId, Hlc, MemberCode, NodeKey};
 
@@ -18,6 +19,7 @@ pub(crate) struct Node {
     /// Approximate size of the change's operations in bytes.
     pub(crate) weight: u32,
     pub(crate) is_create: bool,
+    pub(crate) source: Source,
     /// Whether the change contains data that only a newer version understands.
     pub(crate) is_newer: bool,
     /// Status that the change assigns to the alert, if any.
@@ -187,7 +189,7 @@ impl Graph {
         all.into_iter().filter(|(id, _, _)| !superseded.contains(id)).collect()
     }
 
-    /// Returns whether the change `terminal` is concurrent with a change that does not set a terminal status.
+    /// Returns whether the change `terminal` is concurrent with a person's change that does not set a terminal status.
     fn is_disputed(&self, terminal: &ChangeId) -> bool {
         let past = self.causal_history(&[*terminal]);
         let mut future = BTreeSet::from([*terminal]);
@@ -199,7 +201,7 @@ impl Graph {
         }
         self.applied().any(|(id, node)| {
             let concurrent = !past.contains(id) && !future.contains(id);
-            concurrent && !node.status.is_some_and(AlertStatus::is_terminal)
+            concurrent && !node.source.is_automatic() && !node.status.is_some_and(AlertStatus::is_terminal)
         })
     }
 }

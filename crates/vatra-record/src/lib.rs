@@ -38,6 +38,7 @@
 //! # Example
 //!
 //! ```
+//! use vatra_model::change::Source;
 //! use vatra_model::draft::AlertDraft;
 //! use vatra_model::{Change, ChangeId, Edit, Hlc, MemberCode, NodeKey, Op, SectionId, Value, record_id};
 //! use vatra_record::{AuthoredChange, Record};
@@ -51,7 +52,7 @@
 //! let set_severity = |severity: &str| {
 //!     let ops = vec![Op::Set { field: "severity".into(), value: Value::Text(severity.into()) }];
 //!     let deps = vec![ChangeId([0; 16])];
-//!     Change::Edit(Edit { record: id, section: SectionId::Core, deps, ops, audience: None })
+//!     Change::Edit(Edit { record: id, section: SectionId::Core, deps, ops, source: Source::Person, audience: None })
 //! };
 //! let changes = [Change::Create(create), set_severity("extreme"), set_severity("minor")];
 //!

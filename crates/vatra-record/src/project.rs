@@ -62,8 +62,7 @@ pub(crate) fn view(id: RecordId, identity: &Identity, sections: &BTreeMap<Sectio
     let core = sections.get(&SectionId::Core)?;
     let created = core.graph.applied().filter(|(_, node)| node.is_create).map(|(_, node)| node.hlc).min()?;
     let owned = core.document.cells();
-    let mut cells = cells(core, &owned);
-    sort_cells(&mut cells);
+    let cells = cells(core, &owned);
     let core_meta = CoreMeta {
         section: section_meta(core, &cells),
         merged_status: core.graph.merged_status(),
@@ -77,8 +76,7 @@ pub(crate) fn view(id: RecordId, identity: &Identity, sections: &BTreeMap<Sectio
             continue;
         }
         let owned = section.document.cells();
-        let mut cells = self::cells(section, &owned);
-        sort_cells(&mut cells);
+        let cells = self::cells(section, &owned);
         responses.insert(*member, response::view(&cells, section_meta(section, &cells)));
     }
     assemble(id, identity, &cells, core_meta, responses)
@@ -109,7 +107,21 @@ fn cells<'a>(section: &'a Section, owned: &'a [crate::document::OwnedCell]) -> V
         let hlc = section.graph.node(&cell.writer)?.hlc;
         Some(Cell { field: FieldKey::from_key(&cell.key), value: &cell.value, hlc, writer: cell.writer })
     };
-    owned.iter().filter_map(cell).collect()
+    let mut cells: Vec<Cell<'a>> = owned.iter().filter_map(cell).collect();
+    sort_cells(&mut cells);
+    let is_manual = |cell: &&Cell<'a>| section.graph.node(&cell.writer).is_some_and(|node| !node.source.is_automatic());
+    let mut shown = Vec::with_capacity(cells.len());
+    for group in cells.chunk_by(|a, b| a.field == b.field) {
+        // People's values hide automatic ones. Of several automatic values, only the newest is shown.
+        match group {
+            [first, ..] if matches!(first.field.name, "parts" | "received_at" | ISSUED_AT | MODIFIED_AT) => {
+                shown.extend(group);
+            }
+            _ if group.iter().any(|cell| is_manual(&cell)) => shown.extend(group.iter().filter(is_manual)),
+            _ => shown.extend(group.first()),
+        }
+    }
+    shown
 }
 
 /// Builds a view from the sorted cells of the core section and the projected responses.

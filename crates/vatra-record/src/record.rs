@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use thiserror::Error;
-use vatra_model::change::{Change, Create, Edit};
+use vatra_model::change::{Change, Create, Edit, Source};
 use vatra_model::draft::StoredPart;
 use vatra_model::schema::SectionSchema;
 use vatra_model::view::View;
@@ -165,7 +165,7 @@ impl Record {
             self.drop_unauthorised_waiting(&identity);
             self.identity = Some(identity);
         }
-        let body = body(authored, Vec::new(), create.ops.clone(), ChangeKind::Create);
+        let body = body(authored, Vec::new(), create.ops.clone(), ChangeKind::Create, create.source);
         let verdict = self.section(SectionId::Core).add(schema, authored.id, body);
         if is_first {
             self.apply_waiting();
@@ -186,7 +186,7 @@ impl Record {
             return Ok(ApplyOutcome::Duplicate);
         }
         let schema = self.identity.as_ref().map(|identity| SectionSchema::of(identity.kind, edit.section));
-        let body = body(authored, edit.deps.clone(), edit.ops.clone(), ChangeKind::Edit);
+        let body = body(authored, edit.deps.clone(), edit.ops.clone(), ChangeKind::Edit, edit.source);
         let section = self.section(edit.section);
         Ok(match schema {
             Some(schema) => section.add(schema, authored.id, body),
@@ -346,6 +346,7 @@ fn body(
     deps: Vec<ChangeId>,
     ops: Vec<vatra_model::Op>,
     kind: ChangeKind,
+    source: Source,
 ) -> SectionChange {
-    SectionChange { author: authored.author, origin: authored.origin, hlc: authored.hlc, deps, ops, kind }
+    SectionChange { author: authored.author, origin: authored.origin, hlc: authored.hlc, deps, ops, kind, source }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use vatra_model::change::Op;
+use vatra_model::change::{Op, Source};
 use vatra_model::limits::{CHANGE_DEPS_MAX, PENDING_CHANGES_MAX, SECTION_BYTES_MAX, SECTION_CHANGES_MAX};
 use vatra_model::schema::SectionSchema;
 use vatra_model::{ChangeId, Hlc, MemberCode, NodeKey, RecordId, SectionId};
@@ -27,6 +27,7 @@ pub(crate) struct SectionChange {
     pub(crate) deps: Vec<ChangeId>,
     pub(crate) ops: Vec<Op>,
     pub(crate) kind: ChangeKind,
+    pub(crate) source: Source,
 }
 
 /// One section of a record.
@@ -103,6 +104,7 @@ impl Section {
             deps: change.deps,
             weight: u32::try_from(ops).unwrap_or(u32::MAX),
             is_create: change.kind == ChangeKind::Create,
+            source: change.source,
             is_newer,
             status: assigned_status(schema, &change.ops),
             label: assigned_label(schema, change.kind, &change.ops),

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use thiserror::Error;
-use vatra_model::change::{Change, Create, Edit, IdSource, RecordKind};
+use vatra_model::change::{Change, Create, Edit, IdSource, RecordKind, Source};
 use vatra_model::exercise::Exercise;
 use vatra_model::limits::PENDING_CHANGES_MAX;
 use vatra_model::schema::enums::{AlertStatus, Tlp};
@@ -24,7 +24,7 @@ use crate::section::{Section, SectionChange};
 use crate::snapshot::bytes::{Reader, Writer};
 
 /// Snapshot version. Increment it when the layout, the schema or the Automerge version changes.
-const VERSION: u8 = 2;
+const VERSION: u8 = 3;
 
 /// Failure to load a snapshot.
 ///
@@ -231,6 +231,7 @@ fn write_node(w: &mut Writer, origins: &[NodeKey], id: &ChangeId, node: &Node) {
     let create = if node.is_create { FLAG_CREATE } else { 0 };
     let newer = if node.is_newer { FLAG_NEWER } else { 0 };
     w.u8(create | newer);
+    w.u8(node.source as u8);
     w.u8(node.status.map_or(UNSET, |status| status as u8));
     w.u8(node.label.map_or(UNSET, |label| label as u8));
     match node.outcome {
@@ -251,6 +252,7 @@ fn read_node(r: &mut Reader<'_>, origins: &[NodeKey]) -> Result<(ChangeId, Node)
     let deps = read_deps(r)?;
     let weight = u32::try_from(r.u64()?).map_err(|_| corrupt("invalid weight"))?;
     let flags = r.u8()?;
+    let source = Source::from_number(r.u8()?.into());
     let status = match r.u8()? {
         UNSET => None,
         number => Some(*AlertStatus::ALL.get(usize::from(number)).ok_or(corrupt("invalid status"))?),
@@ -266,7 +268,7 @@ fn read_node(r: &mut Reader<'_>, origins: &[NodeKey]) -> Result<(ChangeId, Node)
         _ => return Err(corrupt("invalid outcome")),
     };
     let (is_create, is_newer) = (flags & FLAG_CREATE != 0, flags & FLAG_NEWER != 0);
-    Ok((id, Node { author, origin, hlc, deps, weight, is_create, is_newer, status, label, outcome }))
+    Ok((id, Node { author, origin, hlc, deps, weight, is_create, source, is_newer, status, label, outcome }))
 }
 
 fn write_deps(w: &mut Writer, deps: &[ChangeId]) {
@@ -290,7 +292,8 @@ fn write_waiting(w: &mut Writer, record: RecordId, section: SectionId, id: &Chan
     w.text(body.author.as_str());
     w.raw(&body.origin.0);
     w.u64(body.hlc.0);
-    let edit = Edit { record, section, deps: body.deps.clone(), ops: body.ops.clone(), audience: None };
+    let edit =
+        Edit { record, section, deps: body.deps.clone(), ops: body.ops.clone(), source: body.source, audience: None };
     w.blob(&Change::Edit(edit).encode());
 }
 
@@ -300,8 +303,8 @@ fn read_waiting(r: &mut Reader<'_>) -> Result<(ChangeId, SectionChange), LoadErr
     let origin = NodeKey(r.array()?);
     let hlc = vatra_model::Hlc(r.u64()?);
     match Change::decode(r.blob()?).map_err(|_| corrupt("invalid buffered change"))? {
-        Change::Edit(Edit { deps, ops, .. }) => {
-            Ok((id, SectionChange { author, origin, hlc, deps, ops, kind: ChangeKind::Edit }))
+        Change::Edit(Edit { deps, ops, source, .. }) => {
+            Ok((id, SectionChange { author, origin, hlc, deps, ops, kind: ChangeKind::Edit, source }))
         }
         Change::Create(Create { .. }) | Change::Open(_) | Change::Unknown { .. } => {
             Err(corrupt("invalid buffered change"))

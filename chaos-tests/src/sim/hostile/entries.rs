@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use vatra_model::certificate::SignedCertificate;
+use vatra_model::change::Source;
 use vatra_model::entry::Slot;
 use vatra_model::keys::LABEL_ENTRY;
 use vatra_model::wire::{EntriesFrame, LogDescriptor, Message, Run, RunEntry, WireSlot};
@@ -148,7 +149,8 @@ impl World {
     pub(super) fn send_missing_deps(&mut self, node: usize, hostile: &mut HostileNode) {
         let record = RecordId(hostile.rng.nonce());
         let deps = vec![ChangeId(hostile.rng.nonce())];
-        let edit = Edit { record, section: SectionId::Core, deps, ops: Vec::new(), audience: None };
+        let edit =
+            Edit { record, section: SectionId::Core, deps, ops: Vec::new(), source: Source::Person, audience: None };
         self.append(node, hostile, vec![Change::Edit(edit).encode()], None);
     }
 
@@ -162,6 +164,7 @@ impl World {
                 section: SectionId::Core,
                 deps: deps.unwrap_or_default(),
                 ops: Vec::new(),
+                source: Source::Person,
                 audience: None,
             };
             self.append(node, hostile, vec![Change::Edit(edit).encode()], None);

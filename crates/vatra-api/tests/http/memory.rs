@@ -389,6 +389,7 @@ impl Service for Node {
                 member: member("UA"),
                 node: origin().node,
                 token: None,
+                source: vatra_model::change::Source::Person,
                 log: LogId([9; 16]),
                 seq: Seq(event.position.0),
                 section: "core".to_owned(),

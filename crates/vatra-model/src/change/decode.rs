@@ -8,7 +8,8 @@ use minicbor::data::Type;
 use super::keys::*;
 use super::keys::{KEY_HEAD, KEY_WRAPS};
 use super::{
-    Change, ChangeError, Create, Edit, IdSource, LogOpen, LogSealing, Op, PreviousLog, RecordKind, SectionId, Value,
+    Change, ChangeError, Create, Edit, IdSource, LogOpen, LogSealing, Op, PreviousLog, RecordKind, SectionId, Source,
+    Value,
 };
 use crate::cbor;
 use crate::ids::{AudienceId, ChangeId, EntryHash, Incarnation, LogId, MemberCode, ParseIdError, RecordId, Seq};
@@ -31,6 +32,7 @@ pub(super) struct RawChange {
     record: Option<RecordId>,
     section: Option<SectionId>,
     deps: Option<Vec<ChangeId>>,
+    source: Source,
     certificate: Option<Vec<u8>>,
     incarnation: Option<Incarnation>,
     audience: Option<AudienceId>,
@@ -79,6 +81,7 @@ impl RawChange {
                 self.section = Some(SectionId::Response(member));
             }
             KEY_DEPS => self.deps = Some(read_deps(d)?),
+            KEY_SOURCE => self.source = Source::from_number(cbor::unsigned(d, "source")?),
             KEY_CERTIFICATE => self.certificate = Some(read_bytes(d, "certificate")?),
             KEY_WRAPS => self.wraps = Some(read_bytes(d, "wraps")?),
             KEY_HEAD => self.head = Some(read_bytes(d, "head")?),
@@ -99,6 +102,7 @@ impl RawChange {
                 writers: self.writers.ok_or(missing("writers"))?,
                 id_source: self.id_source.ok_or(missing("nonce or external id"))?,
                 ops: self.ops.ok_or(missing("ops"))?,
+                source: self.source,
                 audience: None,
             })),
             TYPE_EDIT => Ok(Change::Edit(Edit {
@@ -106,6 +110,7 @@ impl RawChange {
                 section: self.section.unwrap_or(SectionId::Core),
                 deps: self.deps.ok_or(missing("deps"))?,
                 ops: self.ops.ok_or(missing("ops"))?,
+                source: self.source,
                 audience: None,
             })),
             TYPE_OPEN => Ok(Change::Open(LogOpen {

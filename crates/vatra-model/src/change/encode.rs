@@ -4,13 +4,13 @@ use minicbor::Encoder;
 
 use super::keys::*;
 use super::keys::{KEY_HEAD, KEY_WRAPS};
-use super::{Create, Edit, IdSource, LogOpen, Op, SectionId, Value};
+use super::{Create, Edit, IdSource, LogOpen, Op, SectionId, Source, Value};
 
 pub(super) type EncodeResult = Result<(), minicbor::encode::Error<std::convert::Infallible>>;
 pub(super) type Writer<'a> = Encoder<&'a mut Vec<u8>>;
 
 pub(super) fn encode_create(e: &mut Writer<'_>, create: &Create, token_name: Option<&str>) -> EncodeResult {
-    e.map(5 + u64::from(token_name.is_some()))?.u64(KEY_TYPE)?.u64(TYPE_CREATE)?;
+    e.map(5 + count(&[token_name.is_some(), create.source.is_automatic()]))?.u64(KEY_TYPE)?.u64(TYPE_CREATE)?;
     e.u64(KEY_KIND)?.u8(create.kind as u8)?;
     e.u64(KEY_WRITERS)?.array(create.writers.len() as u64)?;
     for writer in &create.writers {
@@ -21,7 +21,8 @@ pub(super) fn encode_create(e: &mut Writer<'_>, create: &Create, token_name: Opt
         IdSource::External(text) => e.u64(KEY_EXTERNAL)?.str(text)?,
     };
     encode_ops(e, &create.ops)?;
-    encode_token_name(e, token_name)
+    encode_token_name(e, token_name)?;
+    encode_source(e, create.source)
 }
 
 pub(super) fn encode_edit(e: &mut Writer<'_>, edit: &Edit, token_name: Option<&str>) -> EncodeResult {
@@ -29,7 +30,8 @@ pub(super) fn encode_edit(e: &mut Writer<'_>, edit: &Edit, token_name: Option<&s
         SectionId::Core => None,
         SectionId::Response(member) => Some(member),
     };
-    e.map(4 + u64::from(section.is_some()) + u64::from(token_name.is_some()))?.u64(KEY_TYPE)?.u64(TYPE_EDIT)?;
+    let optional = count(&[section.is_some(), token_name.is_some(), edit.source.is_automatic()]);
+    e.map(4 + optional)?.u64(KEY_TYPE)?.u64(TYPE_EDIT)?;
     e.u64(KEY_RECORD)?.bytes(&edit.record.0)?;
     if let Some(member) = section {
         e.u64(KEY_SECTION)?.str(member.as_str())?;
@@ -39,7 +41,20 @@ pub(super) fn encode_edit(e: &mut Writer<'_>, edit: &Edit, token_name: Option<&s
         e.bytes(&dep.0)?;
     }
     encode_ops(e, &edit.ops)?;
-    encode_token_name(e, token_name)
+    encode_token_name(e, token_name)?;
+    encode_source(e, edit.source)
+}
+
+/// Counts the optional keys that are present.
+fn count(is_present: &[bool]) -> u64 {
+    is_present.iter().copied().map(u64::from).sum()
+}
+
+fn encode_source(e: &mut Writer<'_>, source: Source) -> EncodeResult {
+    if source.is_automatic() {
+        e.u64(KEY_SOURCE)?.u8(source as u8)?;
+    }
+    Ok(())
 }
 
 fn encode_token_name(e: &mut Writer<'_>, token_name: Option<&str>) -> EncodeResult {

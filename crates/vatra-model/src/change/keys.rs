@@ -20,6 +20,7 @@ pub(super) const KEY_PREVIOUS: u64 = 12;
 pub(super) const KEY_WRAPS: u64 = 13;
 pub(super) const KEY_HEAD: u64 = 14;
 pub(super) const KEY_TOKEN_NAME: u64 = 15;
+pub(super) const KEY_SOURCE: u64 = 23;
 
 pub(super) const OP_SET: u64 = 1;
 pub(super) const OP_ADD: u64 = 2;

@@ -355,7 +355,8 @@ impl AlertDraft {
             ops.element("source_states", state.hash.clone(), &state);
         }
         let id_source = self.external_id.map_or(IdSource::Nonce(nonce), IdSource::External);
-        split_create(owner, Create { kind: RecordKind::Alert, writers, id_source, ops: ops.into_all(), audience })
+        let (source, ops) = (id_source.source(), ops.into_all());
+        split_create(owner, Create { kind: RecordKind::Alert, writers, id_source, ops, source, audience })
     }
 }
 

@@ -151,7 +151,14 @@ impl ContactDraft {
         let id_source = self.external_id.take().map_or(IdSource::Nonce(nonce), IdSource::External);
         let audience = Audience::from_draft(self.audience.take(), &[owner])?;
         let ops = self.into_patch().into_ops_on(None)?;
-        Ok(Create { kind: RecordKind::Contact, writers: vec![owner], id_source, ops, audience })
+        Ok(Create {
+            kind: RecordKind::Contact,
+            writers: vec![owner],
+            source: id_source.source(),
+            id_source,
+            ops,
+            audience,
+        })
     }
 
     fn into_patch(self) -> ContactPatch {

@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::audience::Audience;
-use crate::change::{Change, Create, Edit, Op, RecordKind, SectionId, Value, record_id};
+use crate::change::{Change, Create, Edit, Op, RecordKind, SectionId, Source, Value, record_id};
 use crate::draft::ops::{CHANGE_OPS_BYTES, OPS_MAX, Ops, check_fit, op_bytes, split_batches};
 use crate::draft::{DraftError, SetPatch};
 use crate::ids::{MemberCode, RecordId};
@@ -94,7 +94,10 @@ pub(super) fn split_create(owner: MemberCode, mut alert: Create) -> Result<Alert
     let record = record_id(owner, &alert);
     let mut counts = Vec::new();
     let mut parts = new_parts(&alert.writers, alert.audience.as_ref(), record, &mut counts, rest)?;
-    parts.iter_mut().for_each(|part| part.ops.extend(source.clone()));
+    for part in &mut parts {
+        part.ops.extend(source.clone());
+        part.source = alert.source;
+    }
     alert.ops.push(part_counts_op(owner, &counts));
     check_fit(&alert.ops)?;
     Ok(AlertCreates { alert, parts })
@@ -125,6 +128,7 @@ fn new_parts(
             writers: writers.to_vec(),
             id_source,
             ops,
+            source: Source::Person,
             audience: audience.cloned(),
         });
     }
@@ -258,6 +262,7 @@ pub(super) fn patch_indicators(
                 section: SectionId::Core,
                 deps: deps.clone(),
                 ops,
+                source: Source::Person,
                 audience: alert.audience.clone(),
             })
         };

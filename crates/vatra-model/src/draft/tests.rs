@@ -1,5 +1,5 @@
 use super::*;
-use crate::change::{Change, Edit, IdSource, Op, SectionId, Value};
+use crate::change::{Change, Edit, IdSource, Op, SectionId, Source, Value};
 use crate::class::Class;
 use crate::ids::{MemberCode, RecordId};
 use crate::limits::CHANGE_BYTES_MAX;
@@ -185,6 +185,7 @@ fn largest_edit_fits_in_one_change() {
         section: SectionId::Core,
         deps: vec![crate::ids::ChangeId([0; 16]); crate::limits::CHANGE_DEPS_MAX],
         ops: vec![title],
+        source: Source::Person,
         audience: None,
     };
     assert!(Change::Edit(edit).encode().len() <= CHANGE_BYTES_MAX);

@@ -4,7 +4,7 @@
 
 use thiserror::Error;
 use vatra_model::audience::check_addressable;
-use vatra_model::change::{Create, Edit, SERIAL, TLP, Value, record_id};
+use vatra_model::change::{Create, Edit, SERIAL, Source, TLP, Value, record_id};
 use vatra_model::draft::{AlertPatch, ContactPatch, DraftError, ResponseDraft, StoredPart};
 use vatra_model::limits::{AUDIENCES_MAX, CHANGE_BYTES_MAX};
 use vatra_model::schema::enums::{AlertStatus, Tlp};
@@ -270,6 +270,11 @@ impl LocalOp {
         parts: impl FnOnce(&AlertView) -> Result<Vec<StoredPart>, LocalError>,
         now: WallMs,
     ) -> Result<Option<Writes>, LocalError> {
+        let source = match &self {
+            LocalOp::AssignSerial { .. } => Source::System,
+            LocalOp::Respond { draft, .. } if draft.received_at.is_some() => Source::System,
+            _ => Source::Person,
+        };
         let (section, class, ops) = match (self, view) {
             (LocalOp::PatchAlert { patch, .. }, View::Alert(alert)) => {
                 check_writer(member, &alert.writers)?;
@@ -302,7 +307,7 @@ impl LocalOp {
         if ops.is_empty() {
             return Ok(None);
         }
-        edit(record, section, ops).map(|edit| Some(Writes::one(class, Change::Edit(edit))))
+        edit(record, section, ops).map(|edit| Some(Writes::one(class, Change::Edit(Edit { source, ..edit }))))
     }
 }
 
@@ -338,6 +343,7 @@ pub(crate) fn edit(record: &Record, section: SectionId, ops: Vec<Op>) -> Result<
         section,
         deps: record.deps_for_edit(section),
         ops,
+        source: Source::Person,
         audience: record.audience().cloned(),
     };
     if record.would_quarantine(&edit).is_some() { Err(LocalError::NoEffect) } else { Ok(edit) }

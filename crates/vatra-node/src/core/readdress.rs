@@ -4,7 +4,7 @@
 
 mod authorship;
 
-use vatra_model::change::{Create, TLP};
+use vatra_model::change::{Create, Source, TLP};
 use vatra_model::draft::{AlertCreates, AlertDraft, AlertPatch, DraftError, SetPatch};
 use vatra_model::schema::alert_elements::TimelineEntry;
 use vatra_model::schema::enums::{AlertStatus, Tlp};
@@ -114,8 +114,10 @@ impl NodeCore {
         draft.check().map_err(LocalError::Invalid)?;
         let (class, tlp) = (draft.class(), draft.tlp);
         // Derive the new ID from the old one, so that a retried call finds the same record.
-        let AlertCreates { alert: create, parts } =
+        let AlertCreates { alert: mut create, mut parts } =
             draft.into_creates(member, alert.id.0).map_err(LocalError::Invalid)?;
+        // The copy of an imported alert includes people's edits.
+        parts.iter_mut().chain([&mut create]).for_each(|create| create.source = Source::Person);
         let new = record_id(member, &create);
         if alert.status == AlertStatus::Superseded
             && let Some(id) = snapshot.id(new)?.filter(|id| id.created > Position(0))

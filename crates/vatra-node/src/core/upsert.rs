@@ -1,6 +1,6 @@
 //! Creation of records that already exist: idempotent retries, and updates of alerts whose external source has changed.
 
-use vatra_model::change::{ISSUED_AT, IdSource, Op, SERIAL, Value, record_id};
+use vatra_model::change::{ISSUED_AT, IdSource, Op, SERIAL, Source, Value, record_id};
 use vatra_model::schema::alert_elements::{SourceState, write_element};
 use vatra_model::view::{AlertView, View};
 use vatra_model::{Change, Position, SectionId};
@@ -60,7 +60,12 @@ impl NodeCore {
                 let mut own = vec![changes.ops];
                 own.extend(indicators.core);
                 let own = own.into_iter().map(|ops| edit(&loaded, SectionId::Core, ops).map(Change::Edit));
-                let parts = indicators.parts.into_iter().map(|change| with_op(change, &state)).collect();
+                let own = own.map(|edit| edit.map(|edit| edit.with_source(Source::Import)));
+                let parts = indicators
+                    .parts
+                    .into_iter()
+                    .map(|change| with_op(change, &state).with_source(Source::Import))
+                    .collect();
                 let kept = changes.kept.into_iter().collect();
                 Ok(Outcome::Writes(Writes {
                     class,

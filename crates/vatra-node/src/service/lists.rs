@@ -284,9 +284,9 @@ pub(crate) fn history_page(
         }
         let decoded = views.entry(&snapshot, row.log, row.seq)?;
         let change = decoded.change(row.change_index)?;
-        let (section, action, ops) = match &change {
-            Change::Create(create) => (SectionId::Core, "create", &create.ops),
-            Change::Edit(edit) => (edit.section, "edit", &edit.ops),
+        let (section, action, ops, source) = match &change {
+            Change::Create(create) => (SectionId::Core, "create", &create.ops, create.source),
+            Change::Edit(edit) => (edit.section, "edit", &edit.ops, edit.source),
             Change::Open(_) | Change::Unknown { .. } => continue,
         };
         let id = decoded.change_id(row.change_index);
@@ -302,6 +302,7 @@ pub(crate) fn history_page(
             member: decoded.origin.member,
             node: decoded.origin.node,
             token: decoded.token_name(row.change_index),
+            source,
             log: row.log,
             seq: row.seq,
             section: match whole.part(row.record) {

@@ -135,7 +135,7 @@ impl NodeService {
             return Ok(());
         }
         let (kind, writers, id_source) = (create.kind, create.writers.clone(), create.id_source.clone());
-        let mut earlier = Create { kind, writers, id_source, ops: Vec::new(), audience: None };
+        let mut earlier = Create { kind, writers, id_source, ops: Vec::new(), source: create.source, audience: None };
         for audience in audiences.iter() {
             earlier.audience = Some(audience.clone());
             let Some(row) = listing.get(record_id(member, &earlier)) else { continue };

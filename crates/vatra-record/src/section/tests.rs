@@ -1,4 +1,4 @@
-use vatra_model::change::{Op, Value};
+use vatra_model::change::{Op, Source, Value};
 use vatra_model::schema::SectionSchema;
 use vatra_model::{ChangeId, Hlc, NodeKey, RecordId, SectionId};
 
@@ -20,6 +20,7 @@ fn title(text: &str, deps: &[u8]) -> SectionChange {
         deps: deps.iter().map(|number| id(*number)).collect(),
         ops: vec![Op::Set { field: "title".into(), value: Value::Text(text.into()) }],
         kind: ChangeKind::Edit,
+        source: Source::Person,
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use proptest::prelude::*;
 use proptest::sample::Index;
-use vatra_model::change::{Change, Edit, Op};
+use vatra_model::change::{Change, Edit, Op, Source};
 use vatra_model::{ChangeId, Hlc, SectionId};
 use vatra_record::{ApplyOutcome, Record, RejectReason};
 
@@ -97,7 +97,7 @@ fn changes(steps: Vec<Step>) -> Vec<TestChange> {
         if choice < 8 {
             earlier.push(id(number));
         }
-        let edit = Edit { record: joint_record(), section, deps, ops, audience: None };
+        let edit = Edit { record: joint_record(), section, deps, ops, source: Source::Person, audience: None };
         let hlc = Hlc(hlc(at).0 + u64::from(number % 2));
         generated.push(TestChange { id: id(number), author: member(author), hlc, change: Change::Edit(edit) });
     }

@@ -1,7 +1,7 @@
 //! Malicious changes must not cause a panic, grow a record without bound, or make an alert impossible to end.
 
 use proptest::prelude::*;
-use vatra_model::change::{Change, Edit, Op, Value};
+use vatra_model::change::{Change, Edit, Op, Source, Value};
 use vatra_model::limits::{CHANGE_BYTES_MAX, CHANGE_OPS_MAX, SECTION_BYTES_MAX, SECTION_CHANGES_MAX};
 use vatra_model::schema::enums::{AlertKind, AlertStatus, Severity, Tlp};
 use vatra_model::{ChangeId, SectionId};
@@ -18,7 +18,14 @@ fn link(n: usize) -> ChangeId {
 }
 
 fn chained(n: usize, deps: Vec<ChangeId>, ops: Vec<Op>) -> TestChange {
-    let change = Change::Edit(Edit { record: joint_record(), section: SectionId::Core, deps, ops, audience: None });
+    let change = Change::Edit(Edit {
+        record: joint_record(),
+        section: SectionId::Core,
+        deps,
+        ops,
+        source: Source::Person,
+        audience: None,
+    });
     TestChange { id: link(n), change, ..edit(0, "UA", n as u64, &[], vec![]) }
 }
 

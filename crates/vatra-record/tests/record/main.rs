@@ -3,6 +3,7 @@
 mod support;
 
 mod authority;
+mod automatic;
 mod boundary;
 mod convergence;
 mod golden;

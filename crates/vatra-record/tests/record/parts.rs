@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
-use vatra_model::change::{Change, Edit, record_id};
+use vatra_model::change::{Change, Edit, Source, record_id};
 use vatra_model::draft::{AlertDraft, AlertPatch, SetPatch};
 use vatra_model::limits::CHANGE_BYTES_MAX;
 use vatra_model::schema::alert_elements::Indicator;
@@ -59,6 +59,7 @@ impl TestNode {
                 section: SectionId::Core,
                 deps: alert.version.clone(),
                 ops,
+                source: Source::Person,
                 audience: None,
             })
         };

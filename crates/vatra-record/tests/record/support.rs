@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use vatra_model::change::{Change, Create, Edit, IdSource, Op, RecordKind, Value, record_id};
+use vatra_model::change::{Change, Create, Edit, IdSource, Op, RecordKind, Source, Value, record_id};
 use vatra_model::view::{AlertView, View};
 use vatra_model::{ChangeId, Hlc, MemberCode, NodeKey, RecordId, SectionId, WallMs};
 use vatra_record::{ApplyOutcome, AuthoredChange, Record};
@@ -66,6 +66,7 @@ pub(crate) fn joint_create(ops: Vec<Op>) -> Create {
         writers: vec![member("LT"), member("UA")],
         id_source: IdSource::External("vatra-test:1".into()),
         ops,
+        source: Source::Person,
         audience: None,
     }
 }
@@ -95,6 +96,7 @@ pub(crate) fn contact_create(number: u8, ops: Vec<Op>) -> (RecordId, TestChange)
         writers: vec![member("UA")],
         id_source: IdSource::Nonce([9; 16]),
         ops,
+        source: Source::Person,
         audience: None,
     };
     let record = record_id(member("UA"), &create);
@@ -124,7 +126,7 @@ pub(crate) fn edit_in(
     ops: Vec<Op>,
 ) -> TestChange {
     let deps: BTreeSet<ChangeId> = deps.iter().map(|number| id(*number)).collect();
-    let edit = Edit { record, section, deps: deps.into_iter().collect(), ops, audience: None };
+    let edit = Edit { record, section, deps: deps.into_iter().collect(), ops, source: Source::Person, audience: None };
     TestChange { id: id(number), author: member(author), hlc: hlc(at), change: Change::Edit(edit) }
 }
 

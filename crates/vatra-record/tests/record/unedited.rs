@@ -1,7 +1,7 @@
 //! Equivalence of the fast path for unedited records and the full Automerge path.
 
 use proptest::prelude::*;
-use vatra_model::change::{Change, Create, IdSource, Op, RecordKind, Value, record_id};
+use vatra_model::change::{Change, Create, IdSource, Op, RecordKind, Source, Value, record_id};
 use vatra_model::draft::{AlertDraft, ContactDraft};
 use vatra_model::part::PartName;
 use vatra_model::view::View;
@@ -102,7 +102,7 @@ proptest! {
             RecordKind::Part => PartName { alert: joint_record(), number: 1 }.id_source(),
             RecordKind::Alert | RecordKind::Contact => IdSource::Nonce([3; 16]),
         };
-        let create = Create { kind, writers: vec![member("UA")], id_source, ops, audience: None };
+        let create = Create { kind, writers: vec![member("UA")], id_source, ops, source: Source::Person, audience: None };
         let (fast, full) = both_views(&create);
         prop_assert!(fast.is_some());
         prop_assert_eq!(fast.map(|view| view.canonical_bytes()), full.map(|view| view.canonical_bytes()));
