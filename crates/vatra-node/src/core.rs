@@ -19,6 +19,7 @@ mod pruning;
 mod readdress;
 mod reemit;
 mod sealing;
+pub mod serve;
 mod upsert;
 
 use std::collections::BTreeMap;
