@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use chaos_tests::lab::{Lab, LabConfig};
-use chaos_tests::sim::erasure_mesh::Mesh;
+use chaos_tests::sim::{Setup, World};
 use serde_json::{Value, json};
 use vatra_model::charter::Retention;
 use vatra_model::{WallMs, codec};
@@ -65,28 +65,32 @@ fn real_nodes() -> Result<()> {
 /// The alerts of every tenth day are sealed. Once a month, a node restarts while isolated and therefore abandons its
 /// logs. Returns the number of alerts that remain.
 fn simulate(days: u64, retention: Option<Retention>) -> Result<u64> {
-    let mut mesh = Mesh::new(1, 3, retention)?;
+    let mut world = World::new(Setup { views: false, ..Setup::new(1, 3) });
+    world.set_retention(0, retention);
+    world.run_for(2_000);
     for (day, node) in (0..days).zip((0..3).cycle()) {
         if day % 31 == 30 {
-            mesh.restart(node)?;
+            world.isolate(&[node]);
+            world.restart(node);
         }
         for part in 0..10 {
             let ops = (0..10).map(|nth| {
-                let mut draft = alert(day * 100 + part * 10 + nth, "minor", Some(mesh.now().wall.plus(7 * DAY_MS)));
+                let expires = world.nodes[node].now(world.now_us()).wall.plus(7 * DAY_MS);
+                let mut draft = alert(day * 100 + part * 10 + nth, "minor", Some(expires));
                 draft["audience"] = json!((day % 10 == 0).then_some(["M00", "M01", "M02"]));
-                mesh.create(node, &draft)
+                world.create_op(node, &draft)
             });
-            let ops = ops.collect::<Result<_>>()?;
-            ensure!(mesh.call(node, ops)?.len() == 10, "alerts were rejected on day {day}");
+            let ops = ops.collect();
+            ensure!(world.call(node, ops).iter().all(Result::is_ok), "alerts were rejected on day {day}");
         }
-        mesh.heal();
-        mesh.run(20_000)?;
-        mesh.skip(DAY_MS - 20_000);
+        world.heal_all();
+        world.run_for(20_000);
+        world.skip(DAY_MS - 20_000);
     }
     let (began, mut bytes) = (Instant::now(), 0);
-    mesh.restart(0)?;
-    let (start, core) = (began.elapsed(), &mesh.hosts[0].core);
-    mesh.hosts[0].rows(|_, key, value| bytes += key.len() + value.len())?;
+    world.restart(0);
+    let (start, core) = (began.elapsed(), world.core(0));
+    world.nodes[0].disk.for_each_row(|_, key, value| bytes += key.len() + value.len());
     let (alerts, frontier) = (core.state().alerts, core.replica().frontier());
     println!(
         "{days} days: {alerts} alerts in {} kB of rows; frontier of {} logs, {} B; startup {start:.1?}",

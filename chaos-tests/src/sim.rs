@@ -9,7 +9,8 @@
 //! # Main types
 //!
 //! - [`Setup`] describes a simulation: the seed, the number of nodes, the [`Topology`] and the [`Shape`] of the links.
-//! - [`World`] owns the nodes, the links and the event queue. Its methods generate load and inject faults.
+//! - [`World`] owns the nodes, the links and the event queue. Its methods generate load, inject faults and perform
+//!   operator actions such as [`World::erase`], [`World::set_retention`] and [`World::rotate_key`].
 //! - [`Federation`] holds the keys, certificates and charter of the simulated members.
 //! - [`checks`] contains the invariant checkers, and [`oracle`] the reference model that they compare views with.
 //! - [`hostile`] implements Byzantine members, and [`injected_bugs`] the bugs that prove that each checker can fail.
@@ -47,7 +48,6 @@
 pub mod world;
 
 pub mod disk;
-pub mod erasure_mesh;
 pub mod federation;
 pub mod hostile;
 pub mod injected_bugs;

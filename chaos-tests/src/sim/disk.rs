@@ -6,19 +6,23 @@
 
 pub(crate) mod corruption;
 mod crash;
+pub(crate) mod removals;
 
 pub use crash::{CrashLoss, Keep};
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use vatra_model::certificate::SignedCertificate;
 use vatra_model::charter::{Charter, LogEnd};
+use vatra_model::erasure::Statement;
 use vatra_model::fork::fork_head;
 use vatra_model::{CheckedEntry, EntryHash, Frontier, Head, Hlc, Incarnation, LogId, MemberCode, NodeKey, Seq, WallMs};
+use vatra_projection::incarnations::IncarnationRequest;
 use vatra_replica::{Batch, CheckedFork, LogRow};
-use vatra_store::engine::DiskImage;
-use vatra_store::{Fence, MemoryDisk, MemoryFence, ReadOnlyReason, Store};
+use vatra_store::engine::{Direction, DiskImage, Engine, KeyRange};
+use vatra_store::{Commit, Fence, MemoryDisk, MemoryFence, ReadOnlyReason, Space, Store};
 
 /// The logical contents of a store at one instant. Cheap enough to clone for a backup.
 #[derive(Clone, Debug, Default)]
@@ -41,6 +45,7 @@ pub struct Image {
     pub hlc: Hlc,
     /// The node's charter in force, if it revokes any key. Not part of the disk contents: each start sets it again.
     revoking_charter: Option<Arc<Charter>>,
+    removals: removals::Removals,
 }
 
 /// The incarnation of a store.
@@ -78,6 +83,8 @@ pub struct Disk {
     pub corrupt: BTreeSet<(LogId, u64)>,
     /// Entries with an unreadable row in the store, whether the node treats them as corrupt or as missing.
     pub unreadable: BTreeSet<(LogId, u64)>,
+    /// Whether any entry row has been unreadable since the store was built.
+    pub(crate) had_unreadable: bool,
     /// Whether rows derived from entries may be corrupt.
     pub has_corrupt_index: bool,
     /// Whether the disk is full, so that writes fail.
@@ -110,6 +117,34 @@ impl Disk {
     pub fn open_store(&self) -> (Store, Fence) {
         self.rows.hold_sync(true);
         (Store::open_memory(&self.rows).expect("an in-memory disk can be opened"), Fence::load_memory(&self.fence))
+    }
+
+    /// Calls `each` with the key space, key and value of every row in the store.
+    ///
+    /// # Panics
+    ///
+    /// Never in practice: scanning an in-memory disk cannot fail.
+    pub fn for_each_row(&self, mut each: impl FnMut(Space, &[u8], &[u8])) {
+        let copy = MemoryDisk::new();
+        copy.restore(&self.rows.image());
+        let engine = copy.open();
+        let snapshot = engine.snapshot().expect("an in-memory disk is readable");
+        for space in Space::ALL {
+            let mut visit = |key: &[u8], value: &[u8]| {
+                each(space, key, value);
+                ControlFlow::Continue(())
+            };
+            snapshot.scan(space, KeyRange::ALL, Direction::Forward, &mut visit).expect("an in-memory disk is readable");
+        }
+    }
+
+    /// Makes the next start open a new incarnation, as a key rotation does.
+    pub(crate) fn request_incarnation(&mut self) {
+        let mut commit = Commit::default();
+        IncarnationRequest::Rekeyed.save(&mut commit);
+        // The node's logs are named after its key, so a full disk that loses the request does no harm.
+        let _ = self.open_store().0.commit(&commit);
+        self.sync();
     }
 
     /// Makes subsequent writes fail with `reason`, or succeed again if it is `None`.
@@ -178,6 +213,7 @@ impl Disk {
             None => self.rows.wipe(),
         }
         self.set_durable(backup.image);
+        self.had_unreadable |= !backup.unreadable.is_empty();
         self.has_corrupt_index = backup.has_corrupt_index;
         (self.corrupt, self.unreadable, self.torn) = (backup.corrupt, backup.unreadable, None);
     }
@@ -255,6 +291,7 @@ impl Image {
             self.incarnation = Some(IncarnationRow { number: incarnation, opened, boot });
         }
         self.hlc = batch.hlc;
+        batch.entries.iter().for_each(|entry| self.mark_hidden(entry));
     }
 
     /// Returns the frontier (version vector) that a node with these contents advertises.
@@ -262,7 +299,8 @@ impl Image {
     pub fn frontier(&self) -> Frontier {
         let advertised = |log: &LogId| {
             let trunk = self.trunk(log);
-            self.forked_head(log, trunk).unwrap_or(trunk)
+            let is_closed = self.next_kept(log, 0) >= trunk.height.max(1);
+            self.forked_head(log, trunk).unwrap_or(if is_closed { Head::EMPTY } else { trunk })
         };
         let heads = self.logs.keys().map(|log| (*log, advertised(log)));
         Frontier(heads.filter(|(_, head)| *head != Head::EMPTY).collect())
@@ -300,7 +338,8 @@ impl Image {
         self.forks.keys().filter_map(|log| Some((*log, self.fork_below_end(log)?.seq)))
     }
 
-    /// Returns the head of the contiguous prefix of `log`, up to its fork or its revoked end.
+    /// Returns the head of the contiguous prefix of `log`, up to its fork or its revoked end. Pruned
+    /// entries leave no gap.
     #[must_use]
     pub fn trunk(&self, log: &LogId) -> Head {
         let revoked = self.end_of(log);
@@ -312,10 +351,15 @@ impl Image {
             head = last.map_or(Head::EMPTY, |head| Head { height: end, head });
         }
         while head.height < end
-            && let Some(next) = self.entries.get(&(*log, head.height))
-            && next.header().prev == head.head
+            && let seq = self.next_kept(log, head.height)
+            && let Some(next) = self.entries.get(&(*log, seq)).filter(|_| seq < end)
+            && (seq > head.height || next.header().prev == head.head)
         {
-            head = Head { height: head.height + 1, head: next.hash() };
+            head = Head { height: seq + 1, head: next.hash() };
+        }
+        if (1..u64::MAX).contains(&end) && self.is_pruned(log, end - 1) && self.next_kept(log, head.height) >= end {
+            let named = revoked.and_then(|end| end.last).filter(|_| self.fork_below_end(log).is_none());
+            return Head { height: end, head: named.map_or(EntryHash::ZERO, |(_, hash)| hash) };
         }
         match revoked.and_then(|end| end.last) {
             // The entry at the last valid sequence number is not the one that the revocation names.
@@ -377,12 +421,22 @@ impl Image {
         self.entries.get(&(log, seq)).map(|entry| entry.hash())
     }
 
-    /// Returns the log, sequence number and hash of every stored entry, except those past the end of a revoked log.
+    /// Returns the log, sequence number and hash of every stored entry, except those that are pruned or past the
+    /// end of a revoked log.
     #[must_use]
     pub fn entry_keys(&self) -> BTreeSet<(LogId, u64, EntryHash)> {
         let main = self.entries.iter().map(|((log, seq), entry)| (*log, *seq, entry.hash()));
         let all = main.chain(self.strays.keys().copied());
-        all.filter(|(log, seq, hash)| self.covers(log, *seq, *hash)).collect()
+        all.filter(|(log, seq, hash)| self.covers(log, *seq, *hash) && !self.is_pruned(log, *seq)).collect()
+    }
+
+    /// Returns the entries that a bundle of this disk contains: statements first, and no erased or pruned changes.
+    #[must_use]
+    pub fn bundle_entries(&self) -> Vec<Arc<CheckedEntry>> {
+        let kept = self.all().into_iter().filter(|entry| !self.is_pruned(&entry.header().log, entry.header().seq.0));
+        let mut entries: Vec<_> = kept.map(|entry| self.stripped(entry)).collect();
+        entries.sort_by_key(|entry| !entry.changes().any(|(_, _, bytes)| bytes.and_then(Statement::decode).is_some()));
+        entries
     }
 
     /// Returns all stored entries, including strays.

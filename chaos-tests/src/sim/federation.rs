@@ -2,18 +2,20 @@
 
 use vatra_model::certificate::{NodeCertificate, SignedCertificate};
 use vatra_model::charter::{Charter, CharterEpoch, CharterMember, MemberRole, OwnRevocation, Revocation, SignedEpoch};
-use vatra_model::{EntryHash, LogId, MemberCode, NodeKey, Secret, Seq, WallMs};
+use vatra_model::{EntryHash, LogId, MemberCode, NodeKey, RootKey, Secret, Seq, WallMs};
 use vatra_seal::{SealingKeys, public_key};
 
 use crate::sim::rng;
 
-/// A federation with one node per member.
+/// A federation with one node per member, unless more are added.
 #[derive(Debug)]
 pub struct Federation {
     name: String,
     seed: u64,
     charter: Charter,
     sites: Vec<Site>,
+    /// The current root key of each member, by member index.
+    roots: Vec<Secret>,
 }
 
 /// The identity and configuration of one member's node.
@@ -53,10 +55,10 @@ impl Federation {
             groups: Default::default(),
             retention: None,
         };
-        let charter =
-            Charter::from_first_epoch(sign_epoch(name, seed, members, epoch)).expect("all members have signed");
+        let roots: Vec<Secret> = (0..members).map(|index| root(name, seed, index)).collect();
+        let charter = Charter::from_first_epoch(sign_epoch(&roots, epoch)).expect("all members have signed");
         let sites = (0..members).map(|index| site(name, seed, index, &charter)).collect();
-        Federation { name: name.to_owned(), seed, charter, sites }
+        Federation { name: name.to_owned(), seed, charter, sites, roots }
     }
 
     /// Returns the charter, including its newest epoch.
@@ -65,7 +67,7 @@ impl Federation {
         &self.charter
     }
 
-    /// Returns the nodes, one per member.
+    /// Returns the initial nodes: one per member in member order, followed by those from [`Federation::add_site`].
     #[must_use]
     pub fn sites(&self) -> &[Site] {
         &self.sites
@@ -78,9 +80,52 @@ impl Federation {
         epoch.previous = self.charter.hash();
         epoch.revocations = self.charter.own_revocations_for_epoch();
         change(&mut epoch);
-        let signed = sign_epoch(&self.name, self.seed, self.sites.len(), epoch);
+        let signed = sign_epoch(&self.roots, epoch);
         self.charter.extend(signed).expect("all members have signed the successor of the last epoch");
         &self.charter
+    }
+
+    /// Adds another node to the member with index `member`, and returns the index of the new site.
+    pub fn add_site(&mut self, member: usize) -> usize {
+        let index = self.sites.len();
+        self.sites.push(self.certify(&self.sites[member], format!("node-{index}"), &format!("site {index}")));
+        index
+    }
+
+    /// Returns `site` with a new node key and the newest charter. `generation` distinguishes its successive keys.
+    pub(crate) fn with_new_key(&self, site: &Site, generation: u64) -> Site {
+        self.certify(site, site.certificate.certificate().node.clone(), &format!("{} {generation}", site.key))
+    }
+
+    /// Returns a copy of `site` named `node`, with a key derived from `purpose` that the current root key certifies.
+    fn certify(&self, site: &Site, node: String, purpose: &str) -> Site {
+        let secret = rng::derive_bytes(self.seed, &format!("{} key of {purpose}", self.name));
+        let key = Secret::from_seed(&secret).node_key();
+        let certificate = NodeCertificate { node, key, ..site.certificate.certificate().clone() };
+        let certificate = certificate.sign(self.root_of(site.member)).expect("the site and node names are valid");
+        Site { secret, key, certificate, charter: self.charter.clone(), ..site.clone() }
+    }
+
+    /// Generates a new root key for `member` and returns its public half, which the next epoch must list.
+    pub(crate) fn new_root(&mut self, member: MemberCode) -> RootKey {
+        let purpose = format!("{} root of {member} after epoch {}", self.name, self.charter.current().epoch);
+        let index = self.index_of(member);
+        self.roots[index] = Secret::from_seed(&rng::derive_bytes(self.seed, &purpose));
+        self.roots[index].root_key()
+    }
+
+    /// Returns the charter listing with which the member with index `member` joins.
+    pub(crate) fn listing(&self, member: usize) -> CharterMember {
+        CharterMember { root: self.roots[member].root_key(), ..charter_member(&self.name, self.seed, member) }
+    }
+
+    /// Returns the index of `member`.
+    pub(crate) fn index_of(&self, member: MemberCode) -> usize {
+        self.sites.iter().position(|site| site.member == member).expect("the member has a site")
+    }
+
+    fn root_of(&self, member: MemberCode) -> &Secret {
+        &self.roots[self.index_of(member)]
     }
 }
 
@@ -88,9 +133,12 @@ impl Federation {
     /// Revokes a node's key with the root key of its own member, which needs no other signature.
     pub fn revoke_own_key(&mut self, site: usize, last_valid: Vec<(LogId, Seq, EntryHash)>) {
         let Site { member, key, .. } = self.sites[site];
+        self.revoke_key_of(member, key, last_valid);
+    }
+
+    pub(crate) fn revoke_key_of(&mut self, member: MemberCode, key: NodeKey, last_valid: Vec<(LogId, Seq, EntryHash)>) {
         let revocation = Revocation { name: String::new(), only_of: None, key, last_valid };
-        let root = root(&self.name, self.seed, site);
-        let own = OwnRevocation::sign(self.charter.founding_hash(), member, revocation, &root)
+        let own = OwnRevocation::sign(self.charter.founding_hash(), member, revocation, self.root_of(member))
             .expect("the revocation is within the log limit");
         self.charter.revoke(own).expect("the member's root key has signed");
     }
@@ -98,18 +146,16 @@ impl Federation {
     /// Rotates the sealing key of a member and returns the new secret.
     pub fn rekey(&mut self, site: usize) -> [u8; 32] {
         let secret = rng::derive_bytes(self.seed, &hex::encode(self.charter.state_hash()));
-        let root = root(&self.name, self.seed, site);
         self.charter
-            .rekey(code(site), public_key(&secret), &root, WallMs(0))
+            .rekey(code(site), public_key(&secret), &self.roots[site], WallMs(0))
             .expect("the member's root key has signed");
         secret
     }
 
     /// Certifies another member's node as a node of `member`, which needs no consent from its real owner.
     pub(crate) fn claim(&self, member: MemberCode, node: &NodeCertificate) -> SignedCertificate {
-        let index = self.sites.iter().position(|site| site.member == member).expect("the member has a site");
         let claimed = NodeCertificate { member, serial: u64::MAX, ..node.clone() };
-        claimed.sign(&root(&self.name, self.seed, index)).expect("the site and node names are valid")
+        claimed.sign(self.root_of(member)).expect("the site and node names are valid")
     }
 }
 
@@ -144,10 +190,10 @@ fn charter_member(name: &str, seed: u64, index: usize) -> CharterMember {
     }
 }
 
-fn sign_epoch(name: &str, seed: u64, members: usize, epoch: CharterEpoch) -> SignedEpoch {
+fn sign_epoch(roots: &[Secret], epoch: CharterEpoch) -> SignedEpoch {
     let mut signed = SignedEpoch::draft(epoch).expect("the epoch is valid");
-    for index in 0..members {
-        signed.sign(&root(name, seed, index));
+    for root in roots {
+        signed.sign(root);
     }
     signed
 }

@@ -93,7 +93,7 @@ impl World {
     pub(crate) fn snapshot_session(&mut self, node: usize) {
         if self.setup.views && self.nodes[node].core.is_some() {
             let (session, stopped) = (&mut self.monitor.sessions[node], &self.nodes[node]);
-            session.remember(&stopped.oracle, stopped.disk.durable().past_end().count());
+            session.remember(&stopped.oracle, stopped.disk.durable());
         }
     }
 
@@ -111,7 +111,7 @@ impl World {
         let mut violations = Vec::new();
         if self.setup.views {
             let (session, started) = (&mut self.monitor.sessions[node], &self.nodes[node]);
-            violations.extend(session.compare(node, &started.oracle, started.disk.durable().past_end().count()));
+            violations.extend(session.compare(node, &started.oracle, started.disk.durable()));
         }
         violations.into_iter().for_each(|message| self.violation(message));
     }

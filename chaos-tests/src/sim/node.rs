@@ -5,14 +5,16 @@ use std::sync::Arc;
 
 use prometheus_client::registry::Registry;
 use vatra_model::certificate::SignedCertificate;
-use vatra_model::wire::{FRAME_ENTRIES_BYTES, Message, SignedPulse, Want};
+use vatra_model::wire::{FRAME_ENTRIES_BYTES, Message, SignedPulse};
 use vatra_model::{CheckedEntry, EntryHash, Hlc, LogId, MonoMs, NodeKey, Secret, SignatureBytes, WallMs, codec};
 use vatra_node::core::boot::CoreConfig;
+use vatra_node::core::local::LocalResult;
+use vatra_node::core::serve::{ResponseFrame, estimated_size};
 use vatra_node::core::{CoreInput, NodeCore, Output, SealingConfig};
 use vatra_node::health::metrics::Metrics;
 use vatra_projection::crash_marker::CrashMarker;
 use vatra_projection::rows::{STATE, StateRow, stored_state};
-use vatra_replica::{Now, ReceivedDescriptors, Replica, SentDescriptors};
+use vatra_replica::{Batch, Now, ReceivedDescriptors, Replica, SentDescriptors};
 use vatra_store::{Commit, Store};
 use vatra_stream::StoreId;
 
@@ -61,8 +63,8 @@ pub struct Node {
     pub slow_sync_us: Option<(u64, u64)>,
     /// Writes per 1,000 that fail with an I/O error.
     pub write_errors_permille: u32,
-    /// Whether rows are served without verifying their checksums (an injected bug).
-    pub(crate) skips_checksums: bool,
+    /// Whether the node has been stopped permanently.
+    pub is_retired: bool,
     last_beacon: Option<SignatureBytes>,
     last_pulse: Option<SignatureBytes>,
     /// Whether the store was rolled back undetectably, in which case the node may fork its own log.
@@ -75,6 +77,8 @@ pub struct Node {
     pub acknowledged: BTreeSet<(LogId, u64, EntryHash)>,
     /// Tokens of the writes that await a response.
     pub pending: BTreeSet<u64>,
+    /// The token and results of the latest response to a call.
+    pub(crate) last_response: Option<(u64, Vec<LocalResult>)>,
     /// Token for the next write.
     pub next_token: u64,
     /// Virtual time of the next tick, in microseconds.
@@ -83,20 +87,10 @@ pub struct Node {
     pub sent_descriptors: BTreeMap<(usize, usize), SentDescriptors>,
     /// Log descriptors received, by peer and lane.
     pub received_descriptors: BTreeMap<(usize, usize), ReceivedDescriptors>,
-    /// Queued response chunks, by peer and lane.
-    pub serving: BTreeMap<(usize, usize), VecDeque<ResponseChunk>>,
+    /// Queued response frames, by peer and lane.
+    pub serving: BTreeMap<(usize, usize), VecDeque<ResponseFrame>>,
     /// Recent pushes to each peer, which may be duplicated after a reconnection.
     pub pushed: BTreeMap<usize, VecDeque<Arc<CheckedEntry>>>,
-}
-
-/// The part of a response that fits in one frame.
-#[derive(Clone, Debug)]
-#[expect(missing_docs, reason = "the variant fields are self-explanatory")]
-pub enum ResponseChunk {
-    /// A request ID and entries that respond to it.
-    Entries(u32, Vec<Arc<CheckedEntry>>),
-    /// The end of the response.
-    Done { request: u32, more: bool },
 }
 
 impl Node {
@@ -119,7 +113,7 @@ impl Node {
             deferred: Vec::new(),
             slow_sync_us: None,
             write_errors_permille: 0,
-            skips_checksums: false,
+            is_retired: false,
             last_beacon: None,
             last_pulse: None,
             may_fork: false,
@@ -127,6 +121,7 @@ impl Node {
             degraded_until_us: 0,
             acknowledged: BTreeSet::new(),
             pending: BTreeSet::new(),
+            last_response: None,
             next_token: 1,
             tick_at: None,
             sent_descriptors: BTreeMap::new(),
@@ -155,7 +150,6 @@ impl Node {
         self.run += 1;
         let name = format!("{} run {}", self.site.key, self.run);
         let now = self.now(world_us);
-        self.skips_checksums = setup.has_bug(Bug::CorruptRowServed);
         if setup.has_bug(Bug::FenceIgnored) {
             self.disk.ignore_fence();
         }
@@ -171,6 +165,7 @@ impl Node {
         let (number, opened, boot) = (incarnation.number, incarnation.opened, incarnation.boot);
         self.disk.set_incarnation(IncarnationRow { number, opened, boot });
         self.disk.apply_charter(core.replica().trust().charter());
+        self.disk.adopt_removals(&core, setup);
         (self.core, self.store) = (Some(core), Some(store));
         Ok(())
     }
@@ -203,13 +198,31 @@ impl Node {
         let before = self.disk.durable().past_end().count();
         if !self.disk.has_applied(&charter) {
             self.disk.apply_charter(&charter);
-            if setup.views && !setup.has_bug(Bug::RevokedStaysVisible) {
-                self.oracle = ViewOracle::default();
-                self.oracle.bug = setup.oracle_bug();
-                self.apply_all_to_oracle(&self.disk.durable().all());
+            if !setup.has_bug(Bug::RevokedStaysVisible) {
+                self.recompute_oracle(setup);
             }
         }
         self.disk.durable().past_end().count().saturating_sub(before)
+    }
+
+    /// Syncs the disk and applies the erasures and prunings that became durable to the disk model and the oracle.
+    /// Returns the batch that was unsynced, if any.
+    pub(crate) fn sync(&mut self, setup: &Setup) -> Option<Arc<Batch>> {
+        let batch = self.disk.sync();
+        if self.core.as_ref().is_some_and(|core| self.disk.adopt_removals(core, setup)) {
+            self.recompute_oracle(setup);
+        } else if setup.views {
+            batch.iter().for_each(|batch| self.apply_all_to_oracle(&batch.entries));
+        }
+        batch
+    }
+
+    fn recompute_oracle(&mut self, setup: &Setup) {
+        if setup.views {
+            self.oracle = ViewOracle::default();
+            self.oracle.bug = setup.oracle_bug();
+            self.apply_all_to_oracle(&self.disk.durable().all());
+        }
     }
 
     fn apply_all_to_oracle(&mut self, entries: &[Arc<CheckedEntry>]) {
@@ -262,68 +275,16 @@ impl Node {
         }
     }
 
-    /// Applies a durable entry to the oracle, unless it lies past the end of a revoked log.
-    pub(crate) fn apply_to_oracle(&mut self, entry: &CheckedEntry) {
+    /// Applies a durable entry to the oracle, unless it lies past the end of a revoked log. Skips hidden changes.
+    fn apply_to_oracle(&mut self, entry: &CheckedEntry) {
         let (header, disk) = (entry.header(), self.disk.durable());
         if let Some((member, origin)) = disk.origin(&header.log)
             && disk.covers(&header.log, header.seq.0, entry.hash())
         {
-            changes::decode(entry, member, origin).iter().for_each(|decoded| self.oracle.apply(decoded));
+            let changes = changes::decode(entry, member, origin);
+            let visible = changes.iter().filter(|decoded| !disk.hidden_changes().contains(&decoded.id));
+            visible.for_each(|decoded| self.oracle.apply(decoded));
         }
-    }
-
-    /// Reads the response to `want` from the disk, within its byte budget, and queues it.
-    ///
-    /// Returns the rows that were omitted because they are corrupt.
-    pub fn serve(&mut self, peer: usize, lane: usize, want: Want) -> Vec<(LogId, u64)> {
-        let mut chunks = Vec::new();
-        let mut unreadable = Vec::new();
-        let (mut gathered, mut gathered_bytes, mut budget, mut more) = (Vec::new(), 0, want.budget as usize, false);
-        for (&(_, seq), entry) in
-            self.disk.durable().entries.range((want.log, want.from)..(want.log, want.to.max(want.from)))
-        {
-            if self.disk.corrupt.contains(&(want.log, seq)) && !self.skips_checksums {
-                unreadable.push((want.log, seq));
-                continue;
-            }
-            if !want.classes.include(entry.header().class) {
-                continue;
-            }
-            let bytes = entry_bytes(entry);
-            if gathered_bytes + bytes > FRAME_ENTRIES_BYTES && !gathered.is_empty() {
-                chunks.push(ResponseChunk::Entries(want.request, std::mem::take(&mut gathered)));
-                gathered_bytes = 0;
-            }
-            gathered_bytes += bytes;
-            gathered.push(entry.clone());
-            budget = budget.saturating_sub(bytes);
-            if budget == 0 {
-                more = seq + 1 < want.to;
-                break;
-            }
-        }
-        if !gathered.is_empty() {
-            chunks.push(ResponseChunk::Entries(want.request, gathered));
-        }
-        chunks.push(ResponseChunk::Done { request: want.request, more });
-        self.serving.entry((peer, lane)).or_default().extend(chunks);
-        unreadable
-    }
-
-    /// Reads the requested strays from the disk and queues the response.
-    pub fn serve_strays(&mut self, peer: usize, lane: usize, request: u32, log: LogId, items: &[(u64, EntryHash)]) {
-        let image = self.disk.durable();
-        // The simulator never corrupts stray rows.
-        let is_readable = |(seq, hash): &&(u64, EntryHash)| {
-            image.strays.contains_key(&(log, *seq, *hash))
-                || !self.disk.corrupt.contains(&(log, *seq))
-                || self.skips_checksums
-        };
-        let stored = items.iter().filter(is_readable).filter_map(|(seq, hash)| image.entry(log, *seq, *hash).cloned());
-        let groups = frames_of(&stored.collect::<Vec<_>>());
-        let chunks = groups.into_iter().map(|group| ResponseChunk::Entries(request, group));
-        let done = ResponseChunk::Done { request, more: false };
-        self.serving.entry((peer, lane)).or_default().extend(chunks.chain([done]));
     }
 
     /// Returns the node's public key.
@@ -344,7 +305,7 @@ fn reset_hlc(store: &mut Store) {
 /// Returns the estimated size of `entry` in a frame, in bytes.
 #[must_use]
 pub fn entry_bytes(entry: &CheckedEntry) -> usize {
-    entry.header().changes_len as usize + 200
+    estimated_size(entry.header())
 }
 
 /// Splits `entries` into groups that each fit in one frame.
@@ -369,7 +330,7 @@ pub fn frames_of(entries: &[Arc<CheckedEntry>]) -> Vec<Vec<Arc<CheckedEntry>>> {
 }
 
 /// Builds the core configuration for the node of `site`.
-pub(super) fn core_config(site: &Site, certificates: Vec<SignedCertificate>, seed: [u8; 32]) -> CoreConfig {
+fn core_config(site: &Site, certificates: Vec<SignedCertificate>, seed: [u8; 32]) -> CoreConfig {
     CoreConfig {
         secret: Secret::from_seed(&site.secret),
         certificate: site.certificate.clone(),

@@ -6,6 +6,8 @@ mod corruption;
 pub(crate) mod driver;
 mod faults;
 mod links;
+mod membership;
+mod operations;
 mod partitions;
 mod queue;
 mod receive;
@@ -272,10 +274,11 @@ impl World {
 
     fn step(&mut self) {
         let Some((at, event)) = self.queue.pop() else { return };
-        self.now_us = at;
+        // Events are overdue after `skip`.
+        self.now_us = self.now_us.max(at);
         self.tally.events += 1;
         match event {
-            Event::Tick { node } => self.tick(node),
+            Event::Tick { node } => self.tick(node, at),
             Event::Synced { node, run } => self.synced(node, run),
             Event::PipeFree { from, to, number } => self.on_pipe_free(from, to, number),
             Event::Arrive { from, to, number, in_flight } => self.arrive(from, to, number, in_flight),
@@ -293,9 +296,9 @@ impl World {
         self.run_periodic_checks();
     }
 
-    fn tick(&mut self, node: usize) {
+    fn tick(&mut self, node: usize, at: u64) {
         // A tick that was rescheduled stays in the queue. Ignore it unless it is the current one.
-        if self.nodes[node].tick_at == Some(self.now_us) && !self.nodes[node].is_paused {
+        if self.nodes[node].tick_at == Some(at) && !self.nodes[node].is_paused {
             self.nodes[node].tick_at = None;
             self.inbox.push_back((node, Input::Tick));
         }

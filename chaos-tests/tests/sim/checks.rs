@@ -52,7 +52,7 @@ fn sending_before_durable_is_detected() {
     assert_eq!(checks::p2_durability::in_message(&world.nodes[0], &have(height)), None);
     assert!(checks::p2_durability::in_message(&world.nodes[0], &have(height + 1)).is_some());
     let fresh = World::new(Setup::new(2, 1));
-    let entries: Vec<_> = world.nodes[0].disk.durable().entries.values().cloned().collect();
+    let entries: Vec<_> = world.nodes[0].disk.durable().entries.values().map(|entry| entry.entry()).collect();
     assert!(checks::p2_durability::in_entries(&fresh.nodes[0], &entries).is_some());
 }
 

@@ -3,17 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, Result, ensure};
-use chaos_tests::sim::erasure_mesh::Mesh;
+use chaos_tests::sim::disk::{Backup, Keep};
+use chaos_tests::sim::rng::SimRng;
+use chaos_tests::sim::{Setup, World};
 use serde_json::json;
 use vatra_model::charter::Retention;
 use vatra_model::draft::{AlertPatch, ResponseDraft};
 use vatra_model::schema::enums::AlertStatus;
-use vatra_model::view::View;
 use vatra_model::{LogId, Position, Realm, RecordId, Seq};
 use vatra_node::core::local::LocalOp;
 use vatra_projection::listing::Listing;
-use vatra_store::engine::DiskImage;
-use vatra_store::{MemoryDisk, MemoryFence, Space};
+use vatra_store::Space;
 
 const MEMBERS: usize = 3;
 const RETENTION_MS: u64 = 400_000;
@@ -55,109 +55,147 @@ struct RowsOnly;
 impl vatra_store::fsck::Inspector for RowsOnly {}
 
 struct Harness {
-    mesh: Mesh,
+    world: World,
+    rng: SimRng,
     alerts: BTreeMap<RecordId, (usize, Kind, AlertState)>,
-    backups: Vec<DiskImage>,
+    backups: Vec<Backup>,
 }
 
 impl Harness {
     fn new(seed: u64) -> Result<Harness> {
         let retention = Retention { seconds: u32::try_from(RETENTION_MS / 1_000)?, waived: Vec::new() };
-        let mut harness =
-            Harness { mesh: Mesh::new(seed, MEMBERS, Some(retention))?, alerts: BTreeMap::new(), backups: Vec::new() };
+        let mut world = World::new(Setup::new(seed, MEMBERS));
+        world.set_retention(0, Some(retention));
+        // The stores that these tests wipe and restore predate the epoch.
+        (0..MEMBERS).for_each(|node| world.nodes[node].site.charter = world.federation.charter().clone());
+        world.run_for(2_000);
+        let rng = SimRng::new(seed, "erasure");
+        let mut harness = Harness { world, rng, alerts: BTreeMap::new(), backups: Vec::new() };
         for (step, node) in
             [(Step::Publish, 0), (Step::Publish, 0), (Step::Publish, 1), (Step::Respond, 1), (Step::End, 0)]
         {
             harness.apply(step, node)?;
-            harness.mesh.run(200)?;
+            harness.world.run_for(200);
         }
-        harness.backups = harness.mesh.hosts.iter().map(|host| host.disk.image()).collect();
+        harness.backups = harness.world.nodes.iter().map(|node| node.disk.backup()).collect();
         Ok(harness)
     }
 
-    fn view(&self, node: usize, record: RecordId) -> Result<Option<View>> {
-        let views = self.mesh.hosts[node].core.views();
-        Ok(views.view(&views.reader.snapshot()?, record)?)
+    /// Returns the index of the member that runs `node`, which differs from `node` for a clone.
+    fn member(&self, node: usize) -> usize {
+        let nodes = &self.world.nodes;
+        nodes.iter().position(|other| other.site.member == nodes[node].site.member).unwrap_or(node)
     }
 
-    fn publish(&mut self, node: usize) -> Result<()> {
-        let site = self.mesh.hosts[node].site;
+    /// Submits `ops` and returns the records of those that the node acknowledged.
+    fn call(&mut self, node: usize, ops: Vec<LocalOp>) -> Vec<RecordId> {
+        if ops.is_empty() {
+            return Vec::new();
+        }
+        self.world.call(node, ops).into_iter().flatten().map(|receipt| receipt.record).collect()
+    }
+
+    fn publish(&mut self, node: usize) {
+        let site = self.member(node);
         for kind in
             [Kind::Open, Kind::Sealed, Kind::Exercise].into_iter().filter(|kind| site < 2 || *kind == Kind::Open)
         {
             let draft = json!({"kind": "outage", "title": "Grid", "severity": "severe", "sectors": ["energy"], "tlp": "green",
                 "audience": (kind != Kind::Open).then_some(["M00", "M01"]), "exercise": (kind == Kind::Exercise).then_some("LANTERN")});
             // The two alerts share one entry, but may later be ended or erased independently.
-            let ops = vec![self.mesh.create(node, &draft)?, self.mesh.create(node, &draft)?];
-            self.alerts.extend(
-                self.mesh.call(node, ops)?.into_iter().map(|record| (record, (site, kind, AlertState::Active))),
-            );
+            let ops = vec![self.world.create_op(node, &draft), self.world.create_op(node, &draft)];
+            let records = self.call(node, ops);
+            self.alerts.extend(records.into_iter().map(|record| (record, (site, kind, AlertState::Active))));
         }
-        Ok(())
     }
 
     /// Submits `op` for a random half of the alerts. The node rejects those that it may not change.
-    fn change(&mut self, node: usize, new_state: Option<AlertState>, op: impl Fn(RecordId) -> LocalOp) -> Result<()> {
-        let ops = self.alerts.keys().filter(|_| self.mesh.rng.permille(500)).map(|record| op(*record)).collect();
-        for record in self.mesh.call(node, ops)? {
+    fn change(&mut self, node: usize, new_state: Option<AlertState>, op: impl Fn(RecordId) -> LocalOp) {
+        let ops = self.alerts.keys().filter(|_| self.rng.permille(500)).map(|record| op(*record)).collect();
+        for record in self.call(node, ops) {
             self.alerts
                 .entry(record)
                 .and_modify(|alert| alert.2 = new_state.filter(|_| alert.2 != AlertState::Erased).unwrap_or(alert.2));
         }
-        Ok(())
     }
 
-    /// Replicates the acknowledged writes of `node` to one other node, before its store is lost.
-    fn replicate_to_peer(&mut self, node: usize) -> Result<()> {
-        self.mesh.link(node, (self.mesh.hosts[node].site + 1) % MEMBERS);
-        self.mesh.run(60_000)
+    /// Replicates the acknowledged writes of `node` to one other node, and stops it before its store is lost.
+    fn replicate_and_stop(&mut self, node: usize) {
+        let peer = (self.member(node) + 1) % MEMBERS;
+        self.world.heal(node, peer);
+        self.world.converge_core(&[node, peer], 60_000);
+        self.world.crash(node, Keep::Unsynced);
+    }
+
+    /// Lets `ms` pass in three steps, each of which runs only long enough to replicate the work of overdue timers.
+    fn run_timers(&mut self, ms: u64) {
+        for _ in 0..3 {
+            self.world.skip(ms / 3);
+            self.world.run_for(4_000);
+        }
+    }
+
+    /// Heals all links and lets the nodes converge, including the statements that they sign on their own.
+    fn heal_and_settle(&mut self) {
+        self.world.heal_all();
+        self.world.converge(200_000);
+        self.run_timers(200_000);
+        self.world.converge(200_000);
+    }
+
+    /// Starts a stopped node without any links.
+    fn start_isolated(&mut self, node: usize) {
+        self.world.isolate(&[node]);
+        self.world.start(node);
     }
 
     fn apply(&mut self, step: Step, node: usize) -> Result<()> {
         match step {
-            Step::Publish => self.publish(node)?,
+            Step::Publish => self.publish(node),
             Step::Respond => {
-                let draft = Box::new(ResponseDraft::from_json(
-                    format!(r#"{{"note": "{}"}}"#, self.mesh.now().mono.0).as_bytes(),
-                )?);
-                self.change(node, None, |record| LocalOp::Respond { record, draft: draft.clone() })?;
+                let note = format!(r#"{{"note": "{}"}}"#, self.world.now_ms());
+                let draft = Box::new(ResponseDraft::from_json(note.as_bytes())?);
+                self.change(node, None, |record| LocalOp::Respond { record, draft: draft.clone() });
             }
             Step::End => self.change(node, Some(AlertState::Ended), |record| LocalOp::PatchAlert {
                 record,
                 patch: Box::new(AlertPatch::status(AlertStatus::Resolved)),
-            })?,
+            }),
             Step::Erase => self.change(node, Some(AlertState::Erased), |record| LocalOp::Erase {
                 record,
                 reason: "personal data".into(),
-            })?,
+            }),
             Step::Age => {
-                self.mesh.skip(RETENTION_MS);
-                self.mesh.run(RETENTION_MS / 3)?;
+                self.world.skip(RETENTION_MS);
+                self.run_timers(RETENTION_MS / 3);
             }
-            Step::Cut => self.mesh.cut(node),
-            Step::Heal => self.mesh.heal(),
-            Step::Restart => self.mesh.restart(node)?,
-            Step::Backup => self.backups[node] = self.mesh.hosts[node].disk.image(),
+            Step::Cut => self.world.isolate(&[node]),
+            Step::Heal => self.world.heal_all(),
+            Step::Restart => {
+                self.world.crash(node, Keep::Unsynced);
+                self.start_isolated(node);
+            }
+            Step::Backup => self.backups[node] = self.world.nodes[node].disk.backup(),
             Step::Restore => {
-                self.replicate_to_peer(node)?;
-                let origins_before = self.mesh.hosts[node].core.views().origins.clone();
-                self.mesh.hosts[node].disk.restore(&self.backups[node]);
-                self.mesh.restart(node)?;
+                let origins_before = self.world.core(node).views().origins.clone();
+                self.replicate_and_stop(node);
+                self.world.restore(node, self.backups[node].clone());
+                self.start_isolated(node);
                 for (change, erased) in origins_before.erasure_ledger().iter().flat_map(|(_, dropped)| &dropped.erased)
                 {
                     ensure!(
-                        self.view(node, origins_before.masked_record(change, erased.record))?.is_none(),
+                        self.world.view(node, origins_before.masked_record(change, erased.record)).is_none(),
                         "the restored store serves an erased record"
                     );
                 }
             }
             Step::NewHost | Step::Wipe => {
-                self.replicate_to_peer(node)?;
-                let disk = MemoryDisk::new();
+                self.replicate_and_stop(node);
+                self.world.wipe(node);
                 if matches!(step, Step::NewHost) {
-                    disk.restore(&self.backups[node]);
+                    self.world.restore(node, self.backups[node].clone());
                 }
-                self.mesh.start(node, node, disk, MemoryFence::default())?;
+                self.start_isolated(node);
             }
             Step::Clone => self.clone_host(node)?,
         }
@@ -166,24 +204,27 @@ impl Harness {
 
     /// Runs a clone of a whole host alongside the original, which may fork its logs, then removes the clone.
     fn clone_host(&mut self, node: usize) -> Result<()> {
-        let disk = MemoryDisk::new();
-        disk.restore(&self.mesh.hosts[node].disk.image());
-        self.mesh.cut(node);
-        self.mesh.start(MEMBERS, node, disk, self.mesh.hosts[node].fence.copy())?;
-        self.mesh.link(MEMBERS, (node + 1) % MEMBERS);
-        for (step, node) in [(Step::Publish, node), (Step::Publish, MEMBERS), (Step::Erase, MEMBERS)] {
+        let clone = self.world.clone_node(node);
+        self.world.isolate(&[node]);
+        self.world.isolate(&[clone]);
+        self.world.heal(clone, (node + 1) % MEMBERS);
+        self.world.run_for(5_000);
+        for (step, node) in [(Step::Publish, node), (Step::Publish, clone), (Step::Erase, clone)] {
             self.apply(step, node)?;
         }
-        self.replicate_to_peer(MEMBERS)?;
-        self.mesh.cut(MEMBERS);
-        self.mesh.hosts.pop();
+        self.replicate_and_stop(clone);
+        self.world.retire(clone);
         Ok(())
     }
 
     /// Returns the records for which `node` has a readable change, by scanning its entries rather than its indexes.
     fn stored(&self, node: usize) -> Result<BTreeSet<RecordId>> {
-        let (views, mut records) = (self.mesh.hosts[node].core.views(), BTreeSet::new());
-        for key in self.mesh.hosts[node].disk.keys(Space::Entries) {
+        let (views, mut records) = (self.world.core(node).views(), BTreeSet::new());
+        let mut keys = Vec::new();
+        self.world.nodes[node]
+            .disk
+            .for_each_row(|space, key, _| keys.extend((space == Space::Entries).then(|| key.to_vec())));
+        for key in keys {
             let (log, seq) = (LogId(key[..16].try_into()?), Seq(u64::from_be_bytes(key[16..].try_into()?)));
             let entry = views.entry(&views.reader.snapshot()?, log, seq)?;
             for change in (0..entry.entry.header.change_count).filter_map(|index| entry.change(index).ok()) {
@@ -203,15 +244,15 @@ impl Harness {
     }
 
     fn check(&self, is_old: bool) -> Result<()> {
-        let first = &self.mesh.hosts[0].core;
+        let first = self.world.core(0);
         // Entries past a fork are never pruned.
         let is_pruned = is_old && first.views().origins.forks().is_empty();
-        for (node, host) in self.mesh.hosts.iter().enumerate() {
-            let (stored, views, mut visible) = (self.stored(node)?, host.core.views(), 0);
+        for (node, core) in (0..MEMBERS).map(|node| (node, self.world.core(node))) {
+            let (stored, views, mut visible) = (self.stored(node)?, core.views(), 0);
             for (record, (owner, kind, expected_state)) in
                 self.alerts.iter().filter(|(_, (_, kind, _))| node < 2 || *kind == Kind::Open)
             {
-                let view = self.view(node, *record)?;
+                let view = self.world.view(node, *record);
                 let is_right = match expected_state {
                     AlertState::Active => view.is_some(),
                     AlertState::Ended if !is_pruned => true,
@@ -223,13 +264,15 @@ impl Harness {
                     view.is_some()
                 );
                 ensure!(
-                    view == self.view(0, *record)?,
+                    view == self.world.view(0, *record),
                     "{record} of {owner}, {kind:?}, {expected_state:?} differs at node {node}"
                 );
                 ensure!(view.iter().all(|view| view.summary().is_exercise == (*kind == Kind::Exercise)));
                 visible += usize::from(view.is_some());
             }
-            let logs = |core: &vatra_node::core::NodeCore| core.replica().status(self.mesh.now()).logs;
+            let logs = |core: &vatra_node::core::NodeCore| {
+                core.replica().status(self.world.nodes[node].now(self.world.now_us())).logs
+            };
             let difference = |one, other| {
                 Vec::from_iter(
                     logs(one)
@@ -238,15 +281,14 @@ impl Harness {
                 )
             };
             ensure!(
-                host.core.replica().frontier() == first.replica().frontier(),
+                core.replica().frontier() == first.replica().frontier(),
                 "node {node} has {:?}, node 0 has {:?}",
-                difference(&host.core, first),
-                difference(first, &host.core)
+                difference(core, first),
+                difference(first, core)
             );
-            ensure!(host.core.state().digest == first.state().digest, "the digest of node {node} differs");
+            ensure!(core.state().digest == first.state().digest, "the digest of node {node} differs");
             ensure!(
-                host.core.state().alerts == visible as u64
-                    && Listing::load(views)?.oldest_first(None).count() == visible,
+                core.state().alerts == visible as u64 && Listing::load(views)?.oldest_first(None).count() == visible,
                 "node {node} has the wrong alert count"
             );
             views.events(Position(0), 10_000)?;
@@ -262,7 +304,7 @@ impl Harness {
     /// Checks the mesh, with one retry. Nodes prune on their own timers, so a checkpoint may still be in flight.
     fn check_with_retry(&mut self, is_old: bool) -> Result<()> {
         self.check(is_old).or_else(|_| {
-            self.mesh.run(1_500)?;
+            self.world.run_for(1_500);
             self.check(is_old)
         })
     }
@@ -270,17 +312,15 @@ impl Harness {
     fn run(mut self, steps: &[(Step, usize)]) -> Result<()> {
         for (step, node) in steps {
             self.apply(*step, *node)?;
-            let pause = 1 << self.mesh.rng.below(12);
-            self.mesh.run(pause)?;
+            let pause = 1 << self.rng.below(12);
+            self.world.run_for(pause);
         }
-        self.mesh.heal();
-        self.mesh.run(200_000)?;
+        self.heal_and_settle();
         self.check_with_retry(false).context("after healing")?;
         (0..3).try_for_each(|_| self.apply(Step::Age, 0))?;
         self.check_with_retry(true).context("after the retention period")?;
         self.apply(Step::Wipe, 1)?;
-        self.mesh.heal();
-        self.mesh.run(200_000)?;
+        self.heal_and_settle();
         self.check_with_retry(true).context("with a new store")
     }
 }
@@ -327,7 +367,7 @@ fn random_erasure_sequences_converge() -> Result<()> {
     let mut failed = Vec::new();
     for seed in chaos_tests::sim::seeds(0, 40) {
         let mut harness = Harness::new(seed)?;
-        let rng = &mut harness.mesh.rng;
+        let rng = &mut harness.rng;
         let steps = Vec::from_iter((0..14).filter_map(|_| Some((*rng.pick(&all)?, *rng.pick(&[0, 1, 2])?))));
         failed.extend(harness.run(&steps).err().map(|error| format!("seed {seed}: {error:#}: {steps:?}")));
     }
@@ -348,14 +388,13 @@ fn pruning_waits_for_member_until_charter_waives_it() -> Result<()> {
         .iter()
         .find(|(record, alert)| alert.2 == AlertState::Ended && !before.contains_key(record))
         .context("no new alert has ended")?;
-    ensure!(harness.view(1, record)?.is_some());
+    ensure!(harness.world.view(1, record).is_some());
 
-    harness.mesh.federation.next_epoch(|epoch| {
+    harness.world.amend_charter(0, |epoch| {
         epoch.retention.iter_mut().for_each(|retention| retention.waived = vec![epoch.members[2].code])
     });
-    harness.mesh.restart(0)?;
-    harness.mesh.link(0, 1);
+    harness.world.run_for(1_000);
     harness.apply(Step::Age, 0)?;
-    ensure!(harness.view(1, record)?.is_none());
+    ensure!(harness.world.view(1, record).is_none());
     harness.run(&[])
 }

@@ -1,11 +1,8 @@
 //! Simulated charter changes: members that join or leave, and key revocation.
 
-use vatra_model::Seq;
-use vatra_model::charter::{CharterMember, MemberRole, Revocation};
+use vatra_model::charter::{CharterMember, MemberRole};
 
 use crate::scenario::simulated::simulation::Simulation;
-use crate::sim::Federation;
-use crate::sim::disk::Keep;
 
 impl Simulation {
     /// Installs the latest charter on one running node other than `excluded`, from which it replicates.
@@ -26,11 +23,9 @@ impl Simulation {
         if self.members[node] {
             return;
         }
-        self.members[node] = true;
+        (self.members[node], self.world.nodes[node].is_retired) = (true, false);
         self.count("joined", 1);
-        let seed = self.world.setup.seed;
-        let full = Federation::new("simulated", seed, self.names.len());
-        let member = full.charter().current().members[node].clone();
+        let member = self.world.federation.listing(node);
         self.world.federation.next_epoch(|epoch| {
             if !epoch.members.iter().any(|other| other.code == member.code) {
                 epoch.members.push(member);
@@ -54,9 +49,7 @@ impl Simulation {
         }
         self.members[node] = false;
         self.count("left", 1);
-        self.world.federation.next_epoch(|epoch| epoch.members.retain(|member| member.code != code));
-        self.world.crash(node, Keep::Unsynced);
-        self.spread_charter(node);
+        self.world.remove_member(node, self.operator(node));
     }
 
     /// Revokes a node's key. With an odd seed, the node's own member revokes it without a new epoch.
@@ -69,23 +62,6 @@ impl Simulation {
         }
         self.members[node] = false;
         self.count("revoked", 1);
-        let key = self.world.nodes[node].key();
-        let disk = self.world.nodes[self.operator(node)].disk.durable();
-        let own = disk.logs.keys().filter(|log| disk.origin(log).is_some_and(|(_, origin)| origin == key));
-        let seen = own.map(|log| (*log, disk.trunk(log))).filter(|(_, head)| head.height > 0);
-        let last_valid = seen.map(|(log, head)| (log, Seq(head.height - 1), head.head)).collect();
-        if self.world.setup.seed % 2 == 1 {
-            self.world.federation.revoke_own_key(node, last_valid);
-        } else {
-            self.world.federation.next_epoch(|epoch| {
-                epoch.revocations.push(Revocation { name: String::new(), only_of: None, key, last_valid });
-                epoch.revocations.sort_by_key(|revocation| revocation.key);
-            });
-        }
-        if self.world.is_honest(node) {
-            self.world.crash(node, Keep::Unsynced);
-        }
-        self.spread_charter(node);
-        self.world.drop_unrecoverable();
+        self.world.revoke_key(node, self.operator(node));
     }
 }

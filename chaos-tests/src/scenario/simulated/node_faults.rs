@@ -110,8 +110,7 @@ impl Simulation {
 
     /// Passes the entries of a bundle to `node`, and adds the hashes of those that it has not stored to `read`.
     fn read_bundle(&mut self, node: usize, image: &Image, is_complete: bool, read: &mut BTreeSet<EntryHash>) {
-        let stored = image.entries.values().chain(image.strays.values());
-        let mut entries: Vec<Arc<CheckedEntry>> = stored.cloned().collect();
+        let mut entries = image.bundle_entries();
         if !is_complete {
             entries.truncate(entries.len() / 2);
         }

@@ -87,8 +87,16 @@ impl World {
             // The charter or the request itself caused the rejection.
             _ => false,
         };
-        if matches!(error, LocalError::Unreadable(_)) && !is_node_failure {
-            self.monitor.recoveries[index].on_corrupt_record();
+        let concerns_record = matches!(
+            error,
+            LocalError::Unreadable(_)
+                | LocalError::NotFound(_)
+                | LocalError::NotWriter { .. }
+                | LocalError::Erased(_)
+                | LocalError::Ended(_)
+        );
+        if concerns_record && !is_node_failure {
+            self.monitor.recoveries[index].on_record_rejection();
         }
         if is_node_failure && self.may_write(index) && !has_disk_fault && self.is_honest(index) {
             self.violation(format!("node {index} rejected a write although it has no fault: {error} (L1)"));

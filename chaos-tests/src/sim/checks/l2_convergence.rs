@@ -1,11 +1,12 @@
 //! L2: connected nodes converge on the same entries.
 
+use std::collections::BTreeSet;
 use std::fmt::Write;
 
 use vatra_model::LogId;
 
 use crate::sim::checks::o1_corruption;
-use crate::sim::checks::stored::{StoredSet, running, stored_set};
+use crate::sim::checks::stored::{running, stored_set};
 use crate::sim::node::Node;
 use crate::sim::world::World;
 
@@ -48,10 +49,10 @@ pub fn subset_converged(world: &World, chosen: impl Fn(usize) -> bool) -> bool {
 #[must_use]
 pub fn honest_logs_agree(world: &World) -> bool {
     let honest: Vec<_> = running(world).map(|(_, node)| node.key()).collect();
-    let honest_part = |node: &Node| -> StoredSet {
+    let honest_part = |node: &Node| -> (BTreeSet<_>, Vec<_>) {
         let disk = node.disk.durable();
         let is_honest = |log: &LogId| disk.origin(log).is_some_and(|(_, origin)| honest.contains(&origin));
-        let (entries, forks) = stored_set(disk);
+        let (entries, forks, _) = stored_set(disk);
         let entries = entries.into_iter().filter(|(log, _, _)| is_honest(log)).collect();
         (entries, forks.into_iter().filter(|(log, _)| is_honest(log)).collect())
     };

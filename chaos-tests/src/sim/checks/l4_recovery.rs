@@ -54,9 +54,9 @@ impl Recovery {
         self.restarts_tested
     }
 
-    /// Resets the timer after an edit was rejected because its record is corrupt. Such a rejection does not show
-    /// whether the node has recovered, so the next write is checked instead.
-    pub fn on_corrupt_record(&mut self) {
+    /// Resets the timer after an edit was rejected because its record is corrupt, missing or not editable. Such a
+    /// rejection does not show whether the node has recovered, so the next write is checked instead.
+    pub fn on_record_rejection(&mut self) {
         self.first_write_us = None;
     }
 

@@ -2,26 +2,24 @@
 //!
 //! An unreadable entry is never sent, is detected at startup, and is repaired once a peer that stores it is connected.
 
-use std::sync::Arc;
-
-use vatra_model::{CheckedEntry, LogId};
+use vatra_model::{Entry, LogId};
 
 use crate::sim::node::Node;
 use crate::sim::world::World;
 
 /// Returns the first entry of a response whose row on the sender's disk is corrupt, as `log/seq`.
 #[must_use]
-pub fn first_corrupt(node: &Node, entries: &[Arc<CheckedEntry>]) -> Option<String> {
+pub fn first_corrupt(node: &Node, entries: &[Entry]) -> Option<String> {
     // Stray rows are separate from the log's rows. They hold other entries with the same sequence number, or a second
     // copy.
-    let is_corrupt = |entry: &&Arc<CheckedEntry>| {
-        let (log, seq, hash) = (entry.header().log, entry.header().seq.0, entry.hash());
+    let is_corrupt = |entry: &&Entry| {
+        let (log, seq, hash) = (entry.header.log, entry.header.seq.0, entry.header.hash());
         let disk = node.disk.durable();
         let has_stray_copy = disk.strays.contains_key(&(log, seq, hash));
         node.disk.corrupt.contains(&(log, seq)) && disk.hash(log, seq) == Some(hash) && !has_stray_copy
     };
     let first = entries.iter().find(is_corrupt)?;
-    Some(format!("{}/{}", first.header().log, first.header().seq))
+    Some(format!("{}/{}", first.header.log, first.header.seq))
 }
 
 /// Returns whether `node` can serve every entry that it stores, as it must after convergence.

@@ -1,9 +1,7 @@
 //! P2: a node sends or advertises an entry only after the entry is durable on that node.
 
-use std::sync::Arc;
-
 use vatra_model::wire::Message;
-use vatra_model::{CheckedEntry, EntryHash, Frontier, Head, LogId};
+use vatra_model::{Entry, EntryHash, Frontier, Head, LogId};
 
 use crate::sim::node::Node;
 
@@ -57,7 +55,9 @@ pub fn in_message(node: &Node, message: &Message) -> Option<String> {
     };
     // On a metered link, beacons and pulses are delayed after signing. A fork proved in the meantime shortens the log
     // but removes nothing from the disk.
-    let is_stored = |log: &LogId, height: u64| height.checked_sub(1).is_none_or(|seq| disk.has_seq(log, seq));
+    let is_stored = |log: &LogId, height: u64| {
+        height.checked_sub(1).is_none_or(|seq| disk.has_seq(log, seq) || disk.is_pruned(log, seq))
+    };
     let was_early = |log: &LogId, height: u64| early(log, height).filter(|_| !is_stored(log, height));
     // A fork can also be proved later in the round that built a frontier or an announcement.
     let was_early_in_round = |log: &LogId, height: u64| {
@@ -107,9 +107,9 @@ pub fn in_message(node: &Node, message: &Message) -> Option<String> {
 
 /// Returns the first of `entries` that is not durable on the sender's disk, as `log/seq`.
 #[must_use]
-pub fn in_entries(node: &Node, entries: &[Arc<CheckedEntry>]) -> Option<String> {
-    let is_stored = |entry: &Arc<CheckedEntry>| {
-        node.disk.durable().entry(entry.header().log, entry.header().seq.0, entry.hash()).is_some()
-    };
-    entries.iter().find(|entry| !is_stored(entry)).map(|entry| format!("{}/{}", entry.header().log, entry.header().seq))
+pub fn in_entries(node: &Node, entries: &[&Entry]) -> Option<String> {
+    let disk = node.disk.durable();
+    let mut headers = entries.iter().map(|entry| &entry.header);
+    let early = headers.find(|header| disk.entry(header.log, header.seq.0, header.hash()).is_none())?;
+    Some(format!("{}/{}", early.log, early.seq))
 }

@@ -5,8 +5,8 @@ use vatra_model::entry::Slot;
 
 use crate::sim::world::World;
 
-/// Checks that every stored entry is in the ledger of signed entries, has all its changes, and verifies under the key
-/// of its log's origin.
+/// Checks that every stored entry is in the ledger of signed entries, has all its changes unless a statement
+/// removed some, and verifies under the key of its log's origin.
 #[must_use]
 pub fn check(world: &World) -> Vec<String> {
     let mut violations = Vec::new();
@@ -18,7 +18,7 @@ pub fn check(world: &World) -> Vec<String> {
             }
             let changes: Option<Vec<&[u8]>> = entry.entry().changes.iter().map(Slot::bytes).collect();
             let len = changes.map(|changes| changes.into_iter().map(<[u8]>::len).sum::<usize>());
-            if len != Some(entry.header().changes_len as usize) {
+            if len != Some(entry.header().changes_len as usize) && !disk.was_hidden(&entry.hash()) {
                 violations.push(format!("node {index} stores {log}/{seq} with missing changes (S3)"));
             }
             if disk.origin(&log).is_none() {

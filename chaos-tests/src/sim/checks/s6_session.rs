@@ -6,14 +6,16 @@ use vatra_model::RecordId;
 use vatra_model::schema::enums::AlertStatus;
 use vatra_model::view::View;
 
+use crate::sim::disk::Image;
 use crate::sim::oracle::ViewOracle;
 
 /// The alerts that a node showed when it last stopped.
 #[derive(Debug, Default)]
 pub struct Session {
     records: BTreeMap<RecordId, AlertState>,
-    /// Number of entries past the end of a revoked log. If it changes, records may have been retracted legitimately.
-    past_end: usize,
+    /// Number of entries past the end of a revoked log, and of erased or pruned changes. If either changes, records may
+    /// have been removed legitimately.
+    removed: (usize, usize),
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -29,20 +31,24 @@ fn alert_state(views: &ViewOracle, id: &RecordId) -> Option<AlertState> {
     Some(AlertState { changes: views.change_count(id), cancelled })
 }
 
+fn removed(disk: &Image) -> (usize, usize) {
+    (disk.past_end().count(), disk.hidden_changes().len())
+}
+
 impl Session {
     /// Takes a snapshot of the visible alerts.
-    pub fn remember(&mut self, views: &ViewOracle, past_end: usize) {
-        self.past_end = past_end;
+    pub fn remember(&mut self, views: &ViewOracle, disk: &Image) {
+        self.removed = removed(disk);
         self.records = views.ids().iter().filter_map(|id| Some((*id, alert_state(views, id)?))).collect();
     }
 
     /// Compares `views` with the snapshot, and reports alerts that disappeared, lost changes or are no longer
     /// cancelled.
     #[must_use]
-    pub fn compare(&mut self, node: usize, views: &ViewOracle, past_end: usize) -> Vec<String> {
-        let mut violations = Vec::new();
+    pub fn compare(&mut self, node: usize, views: &ViewOracle, disk: &Image) -> Vec<String> {
+        let (mut violations, is_comparable) = (Vec::new(), self.removed == removed(disk));
         let records = std::mem::take(&mut self.records);
-        for (id, before) in records.into_iter().filter(|_| self.past_end == past_end) {
+        for (id, before) in records.into_iter().filter(|_| is_comparable) {
             let Some(now) = alert_state(views, &id) else {
                 violations.push(format!("node {node} no longer shows {id} after a restart (S6)"));
                 continue;

@@ -101,6 +101,9 @@ fn expected(node: &Node) -> BTreeMap<RecordId, View> {
                 Some(Change::decode(&log.open(&mut packer, bytes).ok()?).ok()?.with_audience(log.readers().audience()))
             };
             let Some(change) = logs.get(&header.log).and_then(open) else { continue };
+            if disk.hidden_changes().contains(&id) {
+                continue;
+            }
             let record = match &change {
                 Change::Create(create) => record_id(author, create),
                 Change::Edit(edit) => edit.record,

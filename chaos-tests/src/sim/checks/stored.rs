@@ -2,18 +2,25 @@
 
 use std::collections::BTreeSet;
 
-use vatra_model::{EntryHash, LogId};
+use vatra_model::{ChangeId, EntryHash, LogId};
 
 use crate::sim::disk::Image;
 use crate::sim::node::Node;
 use crate::sim::world::World;
 
-/// The entries on a disk, and the sequence number of the fork in each forked log.
-pub(super) type StoredSet = (BTreeSet<(LogId, u64, EntryHash)>, Vec<(LogId, u64)>);
+/// The entries on a disk, the sequence number of the fork in each forked log, and the hidden changes of those entries.
+pub(super) type StoredSet = (BTreeSet<(LogId, u64, EntryHash)>, Vec<(LogId, u64)>, BTreeSet<ChangeId>);
 
-/// Returns the entries and forks in `image`.
+/// Returns the entries, forks and hidden changes in `image`.
 pub(super) fn stored_set(image: &Image) -> StoredSet {
-    (image.entry_keys(), image.forked().collect())
+    let keys = image.entry_keys();
+    let touched = keys.iter().filter(|(_, _, hash)| image.was_hidden(hash));
+    let changes =
+        touched.filter_map(|(log, seq, hash)| image.entry(*log, *seq, *hash)).flat_map(|entry| entry.changes());
+    // A change that was deleted under a statement that is now void stays hidden until it has been fetched again.
+    let hidden = changes.filter(|(id, _, bytes)| bytes.is_none() || image.hidden_changes().contains(id));
+    let hidden = hidden.map(|(id, _, _)| id).collect();
+    (keys, image.forked().collect(), hidden)
 }
 
 /// Returns the honest nodes whose process is alive, with their indices.

@@ -17,6 +17,7 @@ impl Disk {
     /// Flips one bit in the row of an entry.
     pub(crate) fn flip(&mut self, (log, seq): (LogId, u64), bit: usize) {
         self.unreadable.insert((log, seq));
+        self.had_unreadable = true;
         self.rows.flip_entry(log, Seq(seq), bit);
     }
 
@@ -59,6 +60,7 @@ impl Disk {
         maintenance::rebuild(&old, &mut store, owner, now, |_, _| ()).expect("rebuilding an in-memory store succeeds");
         self.rows = rows;
         self.unreadable.clear();
+        self.had_unreadable = false;
         self.has_corrupt_index = false;
     }
 

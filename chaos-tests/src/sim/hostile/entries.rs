@@ -212,7 +212,7 @@ impl World {
         for _ in 0..5 {
             let Some(entry) = hostile.rng.pick(&entries).cloned() else { return };
             for peer in self.peers_of(node) {
-                self.send_entries(node, peer, None, lane_of(entry.header().class), std::slice::from_ref(&entry));
+                self.send_entries(node, peer, None, lane_of(entry.header().class), &[entry.entry()]);
             }
         }
     }

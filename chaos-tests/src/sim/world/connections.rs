@@ -114,7 +114,9 @@ impl World {
     /// Nodes of another federation are admitted deliberately, to test that the core also rejects them.
     fn is_admitted(&self, node: usize, peer: usize) -> bool {
         let (ours, theirs) = (&self.nodes[node].site, &self.nodes[peer].site);
-        let known = |replica: &vatra_replica::Replica| replica.trust().node(&theirs.key).is_some();
+        let known = |replica: &vatra_replica::Replica| {
+            replica.trust().node(&theirs.key).is_some() || replica.trust().charter().admit(&theirs.certificate).is_ok()
+        };
         ours.charter.founding_hash() != theirs.charter.founding_hash() || self.nodes[node].replica().is_some_and(known)
     }
 
@@ -151,7 +153,8 @@ impl World {
         if !before.is_empty() && self.network_rng.permille(duplicate_permille * 10) {
             for entry in before.into_iter().rev().take(REPEATED_MAX) {
                 self.tally.duplicates += 1;
-                self.send_entries(node, peer, None, crate::sim::world::driver::lane_of(entry.header().class), &[entry]);
+                let lane = crate::sim::world::driver::lane_of(entry.header().class);
+                self.send_entries(node, peer, None, lane, &[entry.entry()]);
             }
         }
     }

@@ -1,9 +1,7 @@
 //! The test interface of a world: writes, link cuts, crashes, restarts, full disks, restores and convergence checks.
 
 use vatra_model::Class;
-use vatra_model::schema::enums::Tlp;
-use vatra_node::core::CoreInput;
-use vatra_node::core::local::{CallOptions, LocalOp};
+use vatra_node::core::local::LocalOp;
 use vatra_replica::Input;
 use vatra_store::ReadOnlyReason;
 
@@ -55,17 +53,7 @@ impl World {
 
     /// Submits `op` to node `index`. Does nothing if the node is down or paused.
     pub fn publish_op(&mut self, index: usize, op: LocalOp) {
-        let node = &mut self.nodes[index];
-        if !node.is_running() {
-            return;
-        }
-        let call = node.next_token;
-        node.next_token += 1;
-        node.pending.insert(call);
-        node.inputs.push(CoreInput::Call { call, ops: vec![op], options: CallOptions::with_clearance(Tlp::Red) });
-        self.monitor.on_write_started(index, call, self.now_us);
-        self.inbox.push_back((index, Input::Tick));
-        self.drain();
+        self.submit(index, vec![op]);
     }
 
     /// Performs `count` random writes at random nodes, each followed by a random pause of up to `pause_ms_max`
@@ -155,9 +143,9 @@ impl World {
         self.crash(node, Keep::Torn(number));
     }
 
-    /// Starts `node` from its disk and runs the startup checks. Does nothing if its process is alive.
+    /// Starts `node` from its disk and runs the startup checks. Does nothing if its process is alive or it is retired.
     pub fn start(&mut self, node: usize) {
-        if self.nodes[node].core.is_some() {
+        if self.nodes[node].core.is_some() || self.nodes[node].is_retired {
             return;
         }
         self.history.record(self.now_us, node, b"start");

@@ -1,8 +1,10 @@
 //! Bit rot: injection of corrupt rows, their detection, and their repair or loss.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 
-use vatra_model::{Class, EntryHash, LogId, Seq};
+use vatra_model::{LogId, Seq};
+use vatra_node::core::Request;
+use vatra_node::core::serve::{ResponseFrame, serve};
 use vatra_node::maintenance::StoreOwner;
 use vatra_projection::crash_marker::CrashMarker;
 use vatra_replica::Input;
@@ -11,7 +13,6 @@ use vatra_store::{PAGE_ROWS_MAX, PageLimits, Space};
 use crate::sim::checks::o1_corruption;
 use crate::sim::disk::Keep;
 use crate::sim::injected_bugs::Bug;
-use crate::sim::node::ResponseChunk;
 use crate::sim::world::driver::lane_of;
 use crate::sim::world::{Event, World};
 
@@ -21,7 +22,9 @@ const REPAIR_AFTER_US: u64 = 1_000_000;
 impl World {
     /// Corrupts up to `rows` random entries on the disk of `node`.
     pub fn flip_bits(&mut self, node: usize, rows: usize) {
-        let mut slots: Vec<(LogId, u64)> = self.nodes[node].disk.durable().entries.keys().copied().collect();
+        let disk = self.nodes[node].disk.durable();
+        let kept = disk.entries.keys().filter(|(log, seq)| !disk.is_pruned(log, *seq));
+        let mut slots: Vec<(LogId, u64)> = kept.copied().collect();
         self.fault_rng.shuffle(&mut slots);
         for slot in slots.into_iter().take(rows) {
             let bit = self.fault_rng.below(1 << 20) as usize;
@@ -79,7 +82,10 @@ impl World {
         if self.nodes[node].run != run || self.nodes[node].core.is_none() {
             return;
         }
-        if !self.nodes[node].disk.has_corrupt_index {
+        // The rows derived from an unreadable entry cannot be found when it is erased or pruned, which takes a rebuild.
+        let disk = &self.nodes[node].disk;
+        let is_expected = disk.has_corrupt_index || (disk.had_unreadable && disk.durable().has_removals());
+        if !is_expected {
             self.violation(format!("node {node} reports intact rows as corrupt (O1)"));
         }
         self.tally.count_fault("index_repairs");
@@ -107,59 +113,42 @@ impl World {
         self.start(node);
     }
 
-    /// Reads corrupt rows through the node's store, so that the node detects them.
-    fn read_corrupt(&mut self, node: usize, slots: &[(LogId, u64)]) {
-        let Some(core) = self.nodes[node].core.as_ref().filter(|_| !slots.is_empty()) else { return };
-        for (log, seq) in slots {
-            // The store records the corruption as a side effect of the read.
-            let _ = core.views().reader.entry(*log, Seq(*seq));
-        }
-        self.inbox.push_back((node, Input::Tick));
-    }
-
-    /// Serves a range request from the node's disk. Corrupt rows are omitted and reported to the node.
-    pub(crate) fn serve(&mut self, index: usize, to: usize, lane: usize, want: vatra_model::wire::Want) {
-        if self.withholds_response(index) {
+    /// Reads the response to a catch-up request from the node's store, and queues its frames.
+    pub(crate) fn serve(&mut self, index: usize, to: usize, request: Request) {
+        if matches!(request, Request::Range(_)) && self.withholds_response(index) {
             return;
         }
-        let before = self.nodes[index].serving.get(&(to, lane)).map_or(0, VecDeque::len);
-        let unreadable = self.nodes[index].serve(to, lane, want);
-        self.check_response(index, (to, lane), before);
-        self.tally.count_faults("flips_met", unreadable.len() as u64);
-        self.read_corrupt(index, &unreadable);
+        let Some(core) = &self.nodes[index].core else { return };
+        let (reader, lane) = (core.views().reader.clone(), lane_of(request.response_lane()));
+        let corrupt_before = reader.corrupt_count();
+        let (mut frames, mut rest) = (Vec::new(), Some(request));
+        while let Some(request) = rest {
+            let result = serve(&reader, &mut self.packer, request, |_, frame| {
+                frames.push(frame);
+                Ok(true)
+            });
+            rest = result.unwrap_or_else(|error| {
+                self.violation(format!("node {index} failed to serve a request: {error:#} (O1)"));
+                None
+            });
+        }
+        let corrupt_reads = reader.corrupt_count() - corrupt_before;
+        self.tally.count_faults("flips_met", corrupt_reads);
+        if corrupt_reads > 0 {
+            // The core collects the corrupt entries from the store in its next round.
+            self.inbox.push_back((index, Input::Tick));
+        }
+        for frame in &frames {
+            if let ResponseFrame::Entries { entries, .. } = frame
+                && let Some(corrupt) = o1_corruption::first_corrupt(&self.nodes[index], entries)
+            {
+                self.violation(format!("node {index} sent the corrupt row {corrupt} (O1)"));
+            }
+        }
         if self.has_bug(Bug::DuplicateResponses) {
-            let _ = self.nodes[index].serve(to, lane, want);
+            frames.extend(frames.clone());
         }
-    }
-
-    /// Serves a request for strays from the node's disk, omitting corrupt rows.
-    pub(crate) fn serve_strays(
-        &mut self,
-        index: usize,
-        to: usize,
-        request: u32,
-        log: LogId,
-        items: &[(u64, EntryHash)],
-    ) {
-        let lane = lane_of(Class::Bulk);
-        let before = self.nodes[index].serving.get(&(to, lane)).map_or(0, VecDeque::len);
-        self.nodes[index].serve_strays(to, lane, request, log, items);
-        self.check_response(index, (to, lane), before);
-    }
-
-    /// Checks that the chunks queued from index `before` onwards contain no corrupt entry. Corruption after this read
-    /// does not affect them.
-    fn check_response(&mut self, index: usize, peer_lane: (usize, usize), before: usize) {
-        let node = &self.nodes[index];
-        let read = node.serving.get(&peer_lane).into_iter().flat_map(|chunks| chunks.iter().skip(before));
-        let entries = read.filter_map(|chunk| match chunk {
-            ResponseChunk::Entries(_, entries) => Some(entries),
-            ResponseChunk::Done { .. } => None,
-        });
-        let corrupt: Vec<String> = entries.filter_map(|entries| o1_corruption::first_corrupt(node, entries)).collect();
-        for corrupt in corrupt {
-            self.violation(format!("node {index} sent the corrupt row {corrupt} (O1)"));
-        }
+        self.nodes[index].serving.entry((to, lane)).or_default().extend(frames);
     }
 
     /// Removes from the disk model the corrupt entries that the replica treats as missing after a start, and will

@@ -4,9 +4,10 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use vatra_model::wire::Message;
-use vatra_model::{CheckedEntry, Class, codec};
+use vatra_model::{CheckedEntry, Class, Entry, codec};
 use vatra_node::core::local::LocalResult;
-use vatra_node::core::{CoreInput, NodeCore, Output, Request};
+use vatra_node::core::serve::ResponseFrame;
+use vatra_node::core::{CoreInput, NodeCore, Output};
 use vatra_replica::{Batch, Input, Now};
 use vatra_store::ReadOnlyReason;
 
@@ -14,7 +15,7 @@ use crate::sim::checks::{o4_no_panic, p2_durability, s5_forks};
 use crate::sim::disk::Keep;
 use crate::sim::injected_bugs::Bug;
 use crate::sim::network::{CONTROL, Frame};
-use crate::sim::node::{ResponseChunk, entry_bytes, frames_of};
+use crate::sim::node::{entry_bytes, frames_of};
 use crate::sim::signatures::Fidelity;
 use crate::sim::sizes::packed_bytes;
 use crate::sim::world::{Event, World};
@@ -23,8 +24,8 @@ use crate::sim::world::{Event, World};
 const REOPEN_US: u64 = 1_000_000;
 /// Maximum number of recent pushes remembered per peer.
 const PUSHED_MAX: usize = 20;
-/// Response chunks are queued in a lane only while it has fewer than this many frames.
-const CHUNKS_QUEUED_MAX: usize = 2;
+/// Response frames are queued in a lane only while it has fewer than this many frames.
+const RESPONSES_QUEUED_MAX: usize = 2;
 
 pub(crate) fn lane_of(class: Class) -> usize {
     class as usize + 1
@@ -46,7 +47,7 @@ impl World {
         match stored {
             Some(batch) => self.begin_sync(index, batch, outputs),
             None => {
-                self.nodes[index].disk.sync();
+                self.nodes[index].sync(&self.setup);
                 self.execute_outputs(index, outputs);
                 self.work_on_backlog(index);
             }
@@ -56,7 +57,7 @@ impl World {
     /// Lets the core process its deferred work.
     fn work_on_backlog(&mut self, index: usize) {
         let Some(outputs) = self.run_core(index, "its backlog", NodeCore::work_on_backlog) else { return };
-        self.nodes[index].disk.sync();
+        self.nodes[index].sync(&self.setup);
         self.execute_outputs(index, outputs);
         self.schedule_repair(index);
     }
@@ -136,7 +137,7 @@ impl World {
         if self.nodes[index].is_paused {
             return self.nodes[index].deferred.push(Event::Synced { node: index, run });
         }
-        let Some(batch) = self.nodes[index].disk.sync() else { return };
+        let Some(batch) = self.nodes[index].sync(&self.setup) else { return };
         let key = self.nodes[index].key();
         for entry in &batch.entries {
             let (log, seq) = (entry.header().log, entry.header().seq.0);
@@ -158,9 +159,6 @@ impl World {
             }
             if self.nodes[index].disk.durable().entry(log, seq, entry.hash()).is_none() {
                 self.violation(format!("node {index} lost {log}/{seq} between write and sync"));
-            }
-            if self.setup.views {
-                self.nodes[index].apply_to_oracle(entry);
             }
         }
         for fork in &batch.forks {
@@ -194,10 +192,7 @@ impl World {
                 }
                 Output::Serve { peer, request } => {
                     let Some(to) = self.index_of(index, &peer) else { continue };
-                    match request {
-                        Request::Range(want) => self.serve(index, to, lane_of(want.classes.response_class()), want),
-                        Request::Strays { request, log, items } => self.serve_strays(index, to, request, log, &items),
-                    }
+                    self.serve(index, to, request);
                     self.pump(index, to);
                 }
                 Output::CallCompleted { call, results } => self.on_write_response(index, call, results),
@@ -223,7 +218,7 @@ impl World {
     /// Handles the response to a local write, and checks that an acknowledged entry is durable.
     fn on_write_response(&mut self, index: usize, call: u64, results: Vec<LocalResult>) {
         self.nodes[index].pending.remove(&call);
-        for result in results {
+        for result in &results {
             match result {
                 Ok(receipt) => {
                     self.tally.acknowledged += 1;
@@ -240,10 +235,11 @@ impl World {
                 }
                 Err(error) => {
                     self.tally.rejection += 1;
-                    self.check_rejection(index, call, &error);
+                    self.check_rejection(index, call, error);
                 }
             }
         }
+        self.nodes[index].last_response = Some((call, results));
     }
 
     pub(crate) fn encode(&mut self, message: Message) -> Frame {
@@ -290,6 +286,7 @@ impl World {
             while pushed.len() > PUSHED_MAX {
                 pushed.pop_front();
             }
+            let group: Vec<&Entry> = group.iter().map(|entry| entry.entry()).collect();
             if !self.send_entries(index, to, None, lane_of(class), &group) && self.is_up(index, to) {
                 self.tally.shed += 1;
                 let peer = self.nodes[to].key();
@@ -305,17 +302,16 @@ impl World {
         to: usize,
         request: Option<u32>,
         lane: usize,
-        entries: &[Arc<CheckedEntry>],
+        entries: &[&Entry],
     ) -> bool {
         if let Some(early) = p2_durability::in_entries(&self.nodes[index], entries) {
             self.violation(format!("node {index} sent an entry before it was durable: {early} (P2)"));
         }
         let node = &mut self.nodes[index];
         let Some(core) = &node.core else { return false };
-        let replica = core.replica();
+        let origins = &core.views().origins;
         let descriptors = node.sent_descriptors.entry((to, lane)).or_default();
-        let plain = entries.iter().map(|entry| entry.entry());
-        let mut frame = descriptors.frame(request, plain, |log| replica.descriptor(log).cloned());
+        let mut frame = descriptors.frame(request, entries.iter().copied(), |log| origins.descriptor(log));
         // Update a copy, so that descriptors count as sent only if the lane accepts the frame.
         let after = frame.runs.iter().any(|run| !descriptors.contains(&run.log)).then(|| {
             let mut after = descriptors.clone();
@@ -335,20 +331,20 @@ impl World {
         true
     }
 
-    /// Moves queued response chunks into their lanes, as far as capacity allows.
+    /// Moves queued response frames into their lanes, as far as capacity allows.
     pub(crate) fn pump(&mut self, index: usize, to: usize) {
         if self.nodes[index].is_paused {
             return;
         }
         for lane in 1..crate::sim::network::LANES {
-            while self.is_up(index, to) && self.pipe(index, to).queued(lane) < CHUNKS_QUEUED_MAX {
-                let waiting = self.nodes[index].serving.get(&(to, lane)).and_then(|chunks| chunks.front());
-                let Some(chunk) = waiting.cloned() else { break };
-                let sent = match chunk {
-                    ResponseChunk::Entries(request, entries) => {
-                        self.send_entries(index, to, Some(request), lane, &entries)
+            while self.is_up(index, to) && self.pipe(index, to).queued(lane) < RESPONSES_QUEUED_MAX {
+                let waiting = self.nodes[index].serving.get(&(to, lane)).and_then(|frames| frames.front());
+                let Some(frame) = waiting.cloned() else { break };
+                let sent = match frame {
+                    ResponseFrame::Entries { request, entries } => {
+                        self.send_entries(index, to, Some(request), lane, &Vec::from_iter(&entries))
                     }
-                    ResponseChunk::Done { request, more } => {
+                    ResponseFrame::Done { request, more } => {
                         let message = Message::Done { request, more };
                         self.tally.message(kind(&message));
                         let frame = self.encode(message);
@@ -358,8 +354,8 @@ impl World {
                 if !sent {
                     break;
                 }
-                if let Some(chunks) = self.nodes[index].serving.get_mut(&(to, lane)) {
-                    chunks.pop_front();
+                if let Some(frames) = self.nodes[index].serving.get_mut(&(to, lane)) {
+                    frames.pop_front();
                 }
             }
         }

@@ -190,7 +190,7 @@ impl World {
     /// Discards the falsely acknowledged writes of a lying disk after a power loss.
     pub(crate) fn drop_unflushed_writes(&mut self, node: usize) {
         let Some(actual) = self.nodes[node].disk.take_platter() else { return };
-        let lost = self.nodes[node].disk.durable().entries.len() - actual.entries.len();
+        let lost = self.nodes[node].disk.durable().entries.len().saturating_sub(actual.entries.len());
         self.tally.count_faults("lied_entries", lost as u64);
         self.revert_disk(node, actual);
     }
@@ -220,7 +220,7 @@ impl World {
         }
         self.tally.count_fault("bundles");
         let image = self.nodes[from].disk.durable();
-        let entries: Vec<Arc<CheckedEntry>> = image.entries.values().cloned().collect();
+        let entries = image.bundle_entries();
         let descriptors: Vec<_> = image.logs.values().map(|row| row.descriptor.clone()).collect();
         for part in entries.chunks(BUNDLE_ENTRIES) {
             let Some(replica) = self.nodes[to].replica() else { return };

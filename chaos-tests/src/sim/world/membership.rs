@@ -1,0 +1,168 @@
+//! Charter operations: retention, sealing key and node key rotation, revocation, root key replacement and the removal of
+//! a member.
+//!
+//! An operation that ends a right to write takes its cut from the disk of the node `via`, as an operator does with that
+//! node's directory, and installs the new charter there. The charter replicates from that node.
+
+use vatra_model::charter::{CharterEpoch, Retention, Revocation};
+use vatra_model::{EntryHash, LogId, NodeKey, Seq};
+use vatra_node::core::CoreInput;
+use vatra_replica::Input;
+
+use crate::sim::disk::Keep;
+use crate::sim::world::World;
+
+impl World {
+    /// Appends an epoch, edited by `change` and signed by all members, and installs it on `via`.
+    pub fn amend_charter(&mut self, via: usize, change: impl FnOnce(&mut CharterEpoch)) {
+        self.federation.next_epoch(change);
+        self.install_charter(via);
+    }
+
+    /// Sets or removes the federation's retention policy.
+    pub fn set_retention(&mut self, via: usize, retention: Option<Retention>) {
+        self.amend_charter(via, |epoch| epoch.retention = retention);
+    }
+
+    /// Rotates the sealing key of the member of `node`, and restarts its running nodes with the additional key.
+    pub fn rekey(&mut self, node: usize) {
+        let secret = self.federation.rekey(self.federation.index_of(self.nodes[node].site.member));
+        self.tally.count_fault("rekeys");
+        for sibling in self.nodes_of_member(node) {
+            self.nodes[sibling].site.sealing.push(secret);
+            self.reconfigure(sibling);
+        }
+    }
+
+    /// Replaces the key of `node`, revokes the old key after its last entry, and restarts the node.
+    ///
+    /// Like `vatra node rotate-key`, this requires that a peer has confirmed that the node has all its own entries.
+    /// Returns `false` and changes nothing otherwise.
+    pub fn rotate_key(&mut self, node: usize) -> bool {
+        let state = &self.nodes[node];
+        let is_complete = state.replica().is_some_and(vatra_replica::Replica::has_complete_own_logs);
+        if !is_complete || !state.is_running() || state.disk.is_full {
+            return false;
+        }
+        self.crash(node, Keep::Unsynced);
+        let (member, key) = (self.nodes[node].site.member, self.nodes[node].key());
+        let disk = self.nodes[node].disk.durable();
+        // Include entries beyond gaps and forks, so that everything that the node wrote stays valid.
+        let mut last_valid = std::collections::BTreeMap::new();
+        for (log, seq, hash) in
+            disk.entry_keys().into_iter().filter(|(log, ..)| disk.origin(log) == Some((member, key)))
+        {
+            last_valid.insert(log, (log, Seq(seq), hash));
+        }
+        self.federation.revoke_key_of(member, key, last_valid.into_values().collect());
+        self.replace_node_key(node);
+        self.start(node);
+        self.tally.count_fault("rotated_keys");
+        true
+    }
+
+    /// Revokes the key of `node` after the entries that `via` stores. An honest node stops for good; a Byzantine node
+    /// keeps running.
+    ///
+    /// With an odd seed, the node's own member revokes the key without a new epoch.
+    pub fn revoke_key(&mut self, node: usize, via: usize) {
+        let (member, key) = (self.nodes[node].site.member, self.nodes[node].key());
+        let last_valid = self.heads_of(key, via);
+        if self.setup.seed % 2 == 1 {
+            self.federation.revoke_key_of(member, key, last_valid);
+        } else {
+            self.federation.next_epoch(|epoch| {
+                epoch.revocations.push(Revocation { name: String::new(), only_of: None, key, last_valid });
+                epoch.revocations.sort_by_key(|revocation| revocation.key);
+            });
+        }
+        self.expel(&[node], via);
+    }
+
+    /// Replaces the root key of the member of `node`, and gives its honest nodes new keys under the new root key.
+    pub fn replace_root(&mut self, node: usize, via: usize) {
+        let member = self.nodes[node].site.member;
+        let root = self.federation.new_root(member);
+        self.federation.next_epoch(|epoch| {
+            epoch.members.iter_mut().filter(|listed| listed.code == member).for_each(|listed| listed.root = root);
+        });
+        self.tally.count_fault("replaced_roots");
+        for sibling in self.nodes_of_member(node) {
+            if self.is_honest(sibling) && !self.nodes[sibling].is_retired {
+                let was_started = self.nodes[sibling].core.is_some();
+                self.crash(sibling, Keep::Unsynced);
+                self.replace_node_key(sibling);
+                if was_started {
+                    self.start(sibling);
+                }
+            }
+        }
+        self.expel(&[], via);
+    }
+
+    /// Removes the member of `node` from the charter. Its honest nodes stop for good; Byzantine nodes keep running.
+    pub fn remove_member(&mut self, node: usize, via: usize) {
+        let member = self.nodes[node].site.member;
+        self.federation.next_epoch(|epoch| epoch.members.retain(|listed| listed.code != member));
+        self.expel(&self.nodes_of_member(node), via);
+    }
+
+    /// Retires the honest nodes among `nodes`, and installs the charter that ends their right to write on `via`.
+    fn expel(&mut self, nodes: &[usize], via: usize) {
+        for &node in nodes {
+            if self.is_honest(node) {
+                self.retire(node);
+            }
+        }
+        self.install_charter(via);
+        self.drop_unrecoverable();
+    }
+
+    /// Returns the last contiguous entry that `via` stores of each log of `key`.
+    fn heads_of(&self, key: NodeKey, via: usize) -> Vec<(LogId, Seq, EntryHash)> {
+        let disk = self.nodes[via].disk.durable();
+        let logs = disk.logs.keys().filter(|log| disk.origin(log).is_some_and(|(_, origin)| origin == key));
+        let heads = logs.map(|log| (*log, disk.trunk(log))).filter(|(_, head)| head.height > 0);
+        heads.map(|(log, head)| (log, Seq(head.height - 1), head.head)).collect()
+    }
+
+    /// Returns all nodes of the member of `node`, including that node.
+    fn nodes_of_member(&self, node: usize) -> Vec<usize> {
+        (0..self.nodes.len()).filter(|other| self.nodes[*other].site.member == self.nodes[node].site.member).collect()
+    }
+
+    /// Puts the newest charter in the configuration of `node`, and restarts the node if its process is alive.
+    fn reconfigure(&mut self, node: usize) {
+        self.nodes[node].site.charter = self.federation.charter().clone();
+        if self.nodes[node].core.is_some() {
+            self.restart(node);
+        }
+    }
+
+    /// Gives a stopped node a new key, a certificate from its member's current root key, and the newest charter.
+    fn replace_node_key(&mut self, node: usize) {
+        // Links are identified by node index, so peers must see the old key's link close before the key changes.
+        for peer in self.peers_of(node) {
+            if self.is_up(peer, node) {
+                self.close_connection(peer, node);
+                if self.nodes[peer].is_paused {
+                    let link_down = Input::LinkDown { peer: self.nodes[node].key() };
+                    self.nodes[peer].inputs.push(CoreInput::Replica(link_down));
+                }
+            }
+        }
+        self.drain();
+        let state = &mut self.nodes[node];
+        let old_key = state.key();
+        state.site = self.federation.with_new_key(&state.site, state.run);
+        state.disk.request_incarnation();
+        self.index.insert(state.key(), node);
+        match self.twins.get_mut(&old_key) {
+            Some(twins) => {
+                twins.retain(|twin| *twin != node);
+                self.index.extend(twins.first().map(|twin| (old_key, *twin)));
+            }
+            None => drop(self.index.remove(&old_key)),
+        }
+    }
+}
