@@ -225,6 +225,23 @@ fn full_disk_rejects_writes_serves_reads_and_recovers() {
 }
 
 #[test]
+fn reading_a_store_commits_nothing() {
+    const HEADER_BYTES: usize = 4_096;
+    let dir = tempfile::tempdir().unwrap();
+    let mut store = open(dir.path(), EngineKind::Redb).unwrap();
+    for seq in 0..3 {
+        commit_numbered(&mut store, seq).unwrap();
+    }
+    drop(store);
+    let pages = || std::fs::read(dir.path().join("store.redb")).unwrap().split_off(HEADER_BYTES);
+    let before = pages();
+    for _ in 0..2 {
+        assert_eq!(assert_intact(&open(dir.path(), EngineKind::Redb).unwrap(), 3), 3);
+        assert!(pages() == before, "closing the store modified its pages");
+    }
+}
+
+#[test]
 fn bit_flips_at_rest_are_detected_and_never_served() {
     let temp = tempfile::tempdir().unwrap();
     let intact = temp.path().join("whole");

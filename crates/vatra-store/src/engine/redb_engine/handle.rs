@@ -1,6 +1,6 @@
 //! Lifecycle of the database handle: sharing it with readers and reopening it after failures.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use redb::{Database, ReadableDatabase};
@@ -44,6 +44,8 @@ pub(super) struct Handle {
     /// The read view that snapshots share until the next commit. Behind the write-ahead log, commits are seconds apart,
     /// and reopening the tables for each alert takes longer than reading them.
     cached_view: Mutex<Option<Arc<ReadView>>>,
+    /// Whether a commit was attempted through this handle.
+    has_written: AtomicBool,
 }
 
 impl RedbFile {
@@ -151,9 +153,26 @@ impl RedbFile {
     }
 }
 
+impl Drop for RedbFile {
+    fn drop(&mut self) {
+        let mut handle = self.write();
+        // An invalidated handle may hold poisoned locks, so it must be closed where a panic can be caught.
+        if self.is_usable(&handle) && !handle.has_written.load(Ordering::Relaxed) {
+            handle.close_without_commit();
+        }
+    }
+}
+
 impl Handle {
     fn new(database: Database, access: Access, generation: u64) -> Handle {
-        Handle { database: Some(database), access, generation, readers: Arc::default(), cached_view: Mutex::default() }
+        Handle {
+            database: Some(database),
+            access,
+            generation,
+            readers: Arc::default(),
+            cached_view: Mutex::default(),
+            has_written: AtomicBool::new(false),
+        }
     }
 
     /// Returns a read view of all commits so far.
@@ -169,6 +188,7 @@ impl Handle {
 
     /// Commits `batch` and invalidates the cached view, so that new snapshots see it.
     pub(super) fn write(&self, batch: &Batch) -> Result<(), CommitFailure> {
+        self.has_written.store(true, Ordering::Relaxed);
         let written = write(self.database(), batch);
         self.cached_view().take();
         written
@@ -190,6 +210,20 @@ impl Handle {
         // redb may panic while closing a file after an error.
         let _ = catch_engine_panic(move || drop(view));
         let _ = catch_engine_panic(move || drop(old));
+    }
+
+    /// Closes the file without the commit that redb normally makes on close.
+    ///
+    /// A commit to a corrupt file can abort the process, because redb then panics again in a destructor. A process that
+    /// only reads the store, such as `vatra fsck`, must not take that risk. redb skips the commit if the database is
+    /// dropped during unwinding. The next open needs no scan, because every commit stores the allocator state.
+    fn close_without_commit(&mut self) {
+        self.cached_view().take();
+        let database = self.database.take();
+        let _ = catch_engine_panic(move || {
+            let _database = database;
+            std::panic::resume_unwind(Box::new(()))
+        });
     }
 
     fn set(&mut self, database: Database, access: Access) {
