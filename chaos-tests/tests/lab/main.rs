@@ -22,6 +22,7 @@ mod large_events;
 mod leak_sequences;
 mod markings;
 mod meshes;
+mod origin_quarantine;
 mod outputs;
 mod partitions;
 mod poison;

@@ -41,7 +41,7 @@ use crate::server::Connection;
 use crate::service::Service;
 use crate::{
     SubscriptionAction, alerts, audiences, bulk, bundles, claims, console, contacts, desk, doctor, erasures, exercises,
-    feeds, health, inbox, indicators, links, login, logs, openapi, reload, streams, subscriptions, taxii,
+    feeds, health, inbox, indicators, links, login, logs, openapi, quarantine, reload, streams, subscriptions, taxii,
 };
 
 /// API configuration.
@@ -454,6 +454,9 @@ impl<S: Service> Call<S> {
             Operation::ListLogs => logs::list(self).boxed(),
             Operation::CutLinks => links::cut(self).boxed(),
             Operation::HealLinks => links::heal(self).boxed(),
+            Operation::ListQuarantine => quarantine::list(self).boxed(),
+            Operation::QuarantineOrigin => quarantine::add(self).boxed(),
+            Operation::ReleaseOrigin => quarantine::release(self).boxed(),
             Operation::ExportBundle => bundles::export(self).boxed(),
             Operation::ImportBundle => bundles::import(self).boxed(),
             Operation::ReadFrontier => bundles::frontier(self).boxed(),

@@ -83,6 +83,7 @@ mod indicators;
 mod links;
 mod login;
 mod logs;
+mod quarantine;
 mod reload;
 mod responses;
 mod streams;
@@ -132,6 +133,7 @@ pub use members::{
 pub use metrics::ApiMetrics;
 pub use openapi::document as openapi_document;
 pub use problem::Problem;
+pub use quarantine::QuarantinedOrigin;
 pub use reload::ReloadResult;
 pub use routes::{Access, Operation, ROUTES, Route};
 pub use server::{ServeError, ServerConfig, Tls, TlsFiles, serve};

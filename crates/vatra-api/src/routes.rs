@@ -134,6 +134,9 @@ routes! {
     GET "/api/v1/logs" OPERATE ListLogs "List the stored logs and their heads"
     POST "/api/v1/links/cut" OPERATE CutLinks "Cut links for a partition drill"
     POST "/api/v1/links/heal" OPERATE HealLinks "End all link cuts"
+    GET "/api/v1/quarantine" OPERATE ListQuarantine "List the members and nodes that are in quarantine at this site"
+    POST "/api/v1/quarantine/add" OPERATE QuarantineOrigin "Withhold the new records of a member or node at this site"
+    POST "/api/v1/quarantine/release" OPERATE ReleaseOrigin "End a quarantine and deliver the withheld events"
     POST "/api/v1/bundle/export" OPERATE ExportBundle "Export entries as a bundle for offline transfer"
     POST "/api/v1/bundle/import" OPERATE ImportBundle
         "Import a bundle, verifying all of it before applying any entry"

@@ -15,6 +15,7 @@ mod erasure;
 mod imports;
 mod indicators;
 pub mod local;
+pub(crate) mod origin_quarantine;
 mod pruning;
 mod readdress;
 mod reemit;

@@ -25,7 +25,7 @@ pub(crate) use self::roster::RosterContact;
 pub(crate) use self::sealing::SealingFacts;
 pub use self::stopped::{RUNNING, SILENT, diagnose_offline};
 
-use vatra_api::{Diagnosis, Finding, IssueSeverity, Reachability, RunState};
+use vatra_api::{Diagnosis, Finding, IssueSeverity, QuarantinedOrigin, Reachability, RunState};
 use vatra_model::WallMs;
 
 use vatra_projection::incarnations::IncarnationInfo;
@@ -52,6 +52,12 @@ pub(crate) fn diagnose(facts: &Facts) -> Diagnosis {
         let remedy =
             "start the other nodes of the site; if one is permanently gone, revoke it with `vatra node revoke`";
         findings.add(finding(IssueSeverity::Warning, "site-quorum", message, remedy));
+    }
+    for QuarantinedOrigin { origin, since, by, .. } in &facts.quarantined_origins {
+        let message = format!("{by} has quarantined {origin}; its new alerts are withheld from this site's users");
+        let remedy = format!("once it can be trusted again or is revoked, run `vatra quarantine release {origin}`");
+        let warning = finding(IssueSeverity::Warning, "origin-quarantined", message, remedy);
+        findings.add(warning.about(origin).since(Some(*since)));
     }
     let mut diagnosis = Diagnosis::new(facts.identity.clone(), facts.at, run_state(facts), findings.0);
     let surplus = diagnosis.findings.len().saturating_sub(FINDINGS_MAX);

@@ -273,6 +273,7 @@ impl Node {
         let site = Arc::new(Site::start(Arc::new(host), me.key, history));
         let serials = Arc::new(SerialNumbers::new(site.clone(), me));
         core.set_serial_allocator(serials.clone());
+        core.restore_quarantined(site.read(|state| state.quarantined()))?;
         let shared = Arc::new(DriverHandle {
             mailbox,
             serve_queue: Arc::new(ServeQueue::default()),
@@ -284,6 +285,7 @@ impl Node {
             views: core.views().clone(),
             metrics,
             quarantine: core.quarantine().clone(),
+            origin_filter: core.origin_filter().clone(),
             scrub: Arc::new(Scrub::default()),
             audit: AuditWriter::start(config.dir.clone())?,
             durable: watch::Sender::new(end),
@@ -295,6 +297,10 @@ impl Node {
             has_unchecked_sinks: false.into(),
             serials,
         });
+        shared.withhold_quarantined(
+            &mut shared.listing.write().unwrap_or_else(std::sync::PoisonError::into_inner),
+            vatra_model::Position(0),
+        );
         let whereabouts = AddressBook::load(reader)?;
         let policy = PeerPolicy::new(config.mesh.peers, &config.peers);
         Ok((Driver::new(shared, clock, core, mesh.clone(), policy, whereabouts), store_id))

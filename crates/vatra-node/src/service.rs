@@ -14,6 +14,7 @@ mod labels;
 pub(crate) mod lists;
 mod logs;
 mod members;
+mod origin_quarantine;
 mod publication;
 mod reach;
 pub(crate) mod recent;
@@ -192,8 +193,9 @@ impl NodeService {
     async fn view(&self, id: RecordId, kind: RecordKind) -> Result<Option<ViewJson>, ServiceError> {
         self.read(move |inner| {
             let snapshot = inner.shared.views.reader.snapshot()?;
+            let is_withheld = inner.shared.origin_filter.rule_for(&inner.shared.views, &snapshot, id)?.is_some();
             let view = inner.shared.views.current_item(&snapshot, id)?.map(|item| lists::view_json(&item));
-            Ok(view.filter(|view| view.summary.record_kind == kind))
+            Ok(view.filter(|view| view.summary.record_kind == kind && !is_withheld))
         })
         .await
     }

@@ -40,6 +40,8 @@ pub struct ListRow {
     pub lowest_tlp: Tlp,
     /// Whether the record is no longer visible.
     pub is_hidden: bool,
+    /// The number of the local quarantine rule that withholds the record from readers, if any.
+    pub withheld_by: Option<u8>,
     is_pruned: bool,
 }
 
@@ -178,6 +180,7 @@ impl Listing {
                     added,
                     lowest_tlp: summary.tlp,
                     is_pruned: false,
+                    withheld_by: None,
                     is_hidden,
                 });
             }
@@ -198,7 +201,13 @@ impl Listing {
         }
     }
 
-    /// Returns the row of `record` if it is visible.
+    /// Sets [`ListRow::withheld_by`] for the records that were created at `from` or later.
+    pub fn withhold(&mut self, from: Position, mut rule_for: impl FnMut(RecordId) -> Option<u8>) {
+        let start = self.rows.partition_point(|row| row.created < from);
+        self.rows[start..].iter_mut().for_each(|row| row.withheld_by = rule_for(row.record));
+    }
+
+    /// Returns the row of `record` if it is visible or only withheld.
     pub fn get(&self, record: RecordId) -> Option<&ListRow> {
         self.slot(&record).map(|slot| &self.rows[slot]).filter(|row| !row.is_hidden)
     }
@@ -206,13 +215,13 @@ impl Listing {
     /// Returns the visible rows created before `before`, newest first.
     pub fn newest_first(&self, before: Option<Position>) -> impl Iterator<Item = &ListRow> {
         let end = before.map_or(self.rows.len(), |before| self.rows.partition_point(|row| row.created < before));
-        self.rows[..end].iter().rev().filter(|row| !row.is_hidden)
+        self.rows[..end].iter().rev().filter(|row| !row.is_hidden && row.withheld_by.is_none())
     }
 
     /// Returns the visible rows created after `after`, oldest first.
     pub fn oldest_first(&self, after: Option<Position>) -> impl Iterator<Item = &ListRow> {
         let start = after.map_or(0, |after| self.rows.partition_point(|row| row.created <= after));
-        self.rows[start..].iter().filter(|row| !row.is_hidden)
+        self.rows[start..].iter().filter(|row| !row.is_hidden && row.withheld_by.is_none())
     }
 }
 

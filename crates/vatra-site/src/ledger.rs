@@ -42,9 +42,11 @@ pub(crate) struct Ledger {
     pub(crate) claims: watch::Sender<u64>,
     /// A notification that a subscription was added, removed or given a new version.
     pub(crate) subscriptions: watch::Sender<()>,
+    /// A notification that an origin was quarantined or released.
+    pub(crate) quarantine: watch::Sender<()>,
     /// Number of changes that must be saved promptly.
     changed: watch::Sender<u64>,
-    /// The value of `changed` at the last attempt to save.
+    /// The value of `changed` at the last save, or `u64::MAX` while saving fails.
     saved: watch::Sender<u64>,
     /// Whether a cursor has advanced since the last save.
     has_progress: AtomicBool,
@@ -63,11 +65,14 @@ impl Ledger {
     pub(crate) fn merge(&self, other: &SiteState) -> Changes {
         let changes = self.state.write().unwrap_or_else(PoisonError::into_inner).merge(other);
         self.has_progress.fetch_or(changes.progress, Ordering::Relaxed);
-        if changes.counters || changes.claims || changes.definitions {
+        if changes.counters || changes.claims || changes.definitions || changes.quarantine {
             self.changed.send_modify(|count| *count += 1);
         }
         if changes.definitions {
             self.subscriptions.send_replace(());
+        }
+        if changes.quarantine {
+            self.quarantine.send_replace(());
         }
         if changes.claims {
             self.claims.send_modify(|count| *count += 1);
@@ -75,11 +80,10 @@ impl Ledger {
         changes
     }
 
-    /// Waits until the changes so far have been saved, or saving them has failed.
-    pub(crate) async fn flushed(&self) {
+    /// Waits until the changes so far have been saved, or saving them has failed. Returns whether they were saved.
+    pub(crate) async fn flushed(&self) -> bool {
         let wanted = self.change_count();
-        // The sender is a field of `self`, so the channel cannot close.
-        let _ = self.saved.subscribe().wait_for(|saved| *saved >= wanted).await;
+        self.saved.subscribe().wait_for(|saved| *saved >= wanted).await.is_ok_and(|saved| *saved != u64::MAX)
     }
 
     /// Saves the ledger whenever it changes. Never returns.
@@ -88,7 +92,8 @@ impl Ledger {
         loop {
             let count = *changed.borrow_and_update();
             let result = self.save(&host).await;
-            self.saved.send_replace(count);
+            // After a failure, release all waiters. Committed changes are durable in the Raft log.
+            self.saved.send_replace(if result.is_ok() { count } else { u64::MAX });
             if let Err(error) = &result
                 && !is_failing
             {
@@ -96,8 +101,6 @@ impl Ledger {
             }
             is_failing = result.is_err();
             if is_failing {
-                // Release the waiters, because their changes are durable in the Raft log.
-                self.saved.send_replace(u64::MAX);
                 sleep(RETRY_DELAY).await;
                 continue;
             }

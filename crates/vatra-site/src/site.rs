@@ -16,7 +16,7 @@ use crate::ledger::{self, Ledger, SavedLedger};
 use crate::log_store::{PersistentState, Row, RowChange};
 use crate::messages::{Group, MemberStatus, Node, Packet, Request, Response, Types};
 use crate::network::RpcClient;
-use crate::state::{Command, Outcome, Scope, SiteState, Subscription, Version};
+use crate::state::{Command, Outcome, QuarantineRule, QuarantinedOrigin, Scope, SiteState, Subscription, Version};
 use crate::state_machine::AppliedState;
 use crate::supervisor::Supervisor;
 
@@ -344,6 +344,24 @@ impl Site {
         let mut fragment = SiteState::of_new_member();
         (fragment.next_serials, fragment.complete_since) = (next_serials, Some(complete_since));
         self.shared.ledger.merge(&fragment);
+    }
+
+    /// Replaces the quarantine rule of `origin`, assigning its generation. Returns whether the rule is durable.
+    ///
+    /// Needs no quorum: the rule takes effect on this node at once, and is proposed to the group in the background.
+    pub async fn set_quarantine_rule(&self, origin: QuarantinedOrigin, rule: QuarantineRule) -> bool {
+        let known = self.read(|state| state.quarantine.get(&origin).map_or(0, |rule| rule.generation));
+        let generation = Version::after(known, self.shared.host.now()).generation;
+        let mut fragment = SiteState::default();
+        fragment.quarantine.insert(origin, QuarantineRule { generation, ..rule });
+        self.shared.ledger.merge(&fragment);
+        timeout(SAVE_TIMEOUT, self.shared.ledger.flushed()).await.unwrap_or(false)
+    }
+
+    /// Returns a receiver that is notified when an origin is quarantined or released.
+    #[must_use]
+    pub fn quarantine_changes(&self) -> watch::Receiver<()> {
+        self.shared.ledger.quarantine.subscribe()
     }
 
     /// Returns a counter that increases whenever the claims have changed.

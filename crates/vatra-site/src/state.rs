@@ -4,6 +4,7 @@
 //! fields must not change.
 
 mod merge;
+mod quarantine;
 #[cfg(test)]
 mod tests;
 
@@ -13,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use vatra_model::{RecordId, WallMs};
 
 pub(crate) use self::merge::{Changes, Scope};
+pub use self::quarantine::{QUARANTINE_LOGS_MAX, QUARANTINES_MAX, QuarantineRule, QuarantinedOrigin};
 
 /// Duration of a claim unless it is renewed, in milliseconds: one 12-hour shift.
 pub const CLAIM_MS: u64 = 12 * 3_600_000;
@@ -213,6 +215,8 @@ pub struct SiteState {
     /// The highest generation among the tombstones that were evicted.
     evicted_to: u64,
     last_token: u64,
+    /// The latest decision about each origin that has been in quarantine.
+    pub(crate) quarantine: BTreeMap<QuarantinedOrigin, QuarantineRule>,
 }
 
 impl SiteState {

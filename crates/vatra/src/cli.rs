@@ -32,6 +32,7 @@ mod node_keys;
 mod peer;
 mod print;
 mod privileges;
+mod quarantine;
 mod reload;
 mod sealing_keys;
 mod shell;
@@ -96,6 +97,9 @@ enum Command {
     Doctor(doctor::DoctorArgs),
     /// Print the digests of this node's records (equal digests mean equal data).
     Digest,
+    /// Withhold the new records of a member or node from this site's users.
+    #[command(subcommand)]
+    Quarantine(quarantine::QuarantineCommand),
     /// Cut and heal links for a partition drill.
     #[command(subcommand)]
     Link(link::LinkCommand),
@@ -181,6 +185,7 @@ fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Status => status::status(&target, &mut out)?,
         Command::Doctor(args) => doctor::run(&args, &target, &mut out)?,
         Command::Digest => status::digest(&target, &mut out)?,
+        Command::Quarantine(command) => quarantine::run(&command, &target.connect()?, &mut out)?,
         Command::Link(command) => link::run(command, &target, &mut out)?,
         Command::Bundle(command) => bundle::run(command, &target, &mut out)?,
         Command::Node(command) => return node::run(command, &target, &mut out),

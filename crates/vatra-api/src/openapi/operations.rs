@@ -28,6 +28,7 @@ use crate::links::CutBody;
 use crate::login::{LoginBody, LoginCode, LoginToken};
 use crate::logs::Logs;
 use crate::members::Reach;
+use crate::quarantine::{QuarantineBody, QuarantinedOrigins};
 use crate::reload::ReloadResult;
 use crate::responses::{
     AlertDetail, AlertListItem, BoardAlert, CursorText, Event, HealResult, PageResponse, RosterPage, StatusResponse,
@@ -260,6 +261,14 @@ impl OperationSpec {
                 let example = json!({"members": ["LT"], "seconds": 600, "reason": "Exercise"});
                 self.json_body::<CutBody>(schemas, Some(example));
                 self.ok_json::<CutBody>(schemas);
+            }
+            Operation::ListQuarantine => self.ok_json::<QuarantinedOrigins>(schemas),
+            Operation::QuarantineOrigin | Operation::ReleaseOrigin => {
+                self.json_body::<QuarantineBody>(
+                    schemas,
+                    Some(json!({"origin": "LT", "reason": "Flood of false alerts"})),
+                );
+                self.ok_json::<QuarantinedOrigins>(schemas);
             }
             Operation::HealLinks => self.ok_json::<HealResult>(schemas),
             Operation::ExportBundle => {

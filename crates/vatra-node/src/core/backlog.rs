@@ -1,7 +1,7 @@
 //! Background work that runs between rounds.
 //!
 //! The backlog covers erasure and pruning, retries of entries that another software version quarantined, pending
-//! changes whose dependencies have arrived, re-emission of events for repaired entries, and expiry events.
+//! changes whose dependencies have arrived, re-emission of events for repaired entries and released origins, and expiry events.
 
 use std::sync::Arc;
 
@@ -14,6 +14,7 @@ use vatra_projection::quarantine;
 use vatra_replica::{Batch, Now};
 
 use super::erasure::ErasureState;
+use super::origin_quarantine::OriginQuarantine;
 use super::pruning::Pruning;
 use super::{NodeCore, Output, ReaderUpdate};
 
@@ -31,6 +32,7 @@ pub(super) struct Backlog {
     pub(super) reemit_cursor: Option<Position>,
     pub(super) erasure: ErasureState,
     pub(super) pruning: Pruning,
+    pub(super) origin_quarantine: OriginQuarantine,
 }
 
 impl Default for Backlog {
@@ -41,6 +43,7 @@ impl Default for Backlog {
             reemit_cursor: Some(Position(0)),
             erasure: ErasureState::default(),
             pruning: Pruning::default(),
+            origin_quarantine: OriginQuarantine::default(),
         }
     }
 }
@@ -54,13 +57,14 @@ impl NodeCore {
         if !self.is_writable() || self.backlog.retry_at.is_some_and(|until| until > now.mono) {
             return;
         }
-        let steps: [(&str, Step); 7] = [
+        let steps: [(&str, Step); _] = [
             ("remove erased and pruned records", NodeCore::continue_removal),
             ("process erasure requests for this member", NodeCore::erase_own_contributions),
             ("scan for alerts to prune", NodeCore::continue_pruning),
             ("retry quarantined entries", NodeCore::retry_quarantined),
             ("apply pending changes", NodeCore::continue_projection),
             ("re-emit events", NodeCore::reemit_events),
+            ("release quarantined origins", NodeCore::continue_release),
             ("emit expiry events", NodeCore::emit_expiry_events),
         ];
         self.backlog.retry_at = None;
@@ -79,7 +83,9 @@ impl NodeCore {
         }
         let expiry = self.projector.notices_due_at(now.wall);
         let expiry = expiry.map(|due| now.mono.plus(due.0.saturating_sub(now.wall.0)));
-        let has_work = self.projector.has_work() || self.backlog.reemit_cursor.is_some();
+        let has_work = self.projector.has_work()
+            || self.backlog.reemit_cursor.is_some()
+            || self.backlog.origin_quarantine.has_work();
         let due = expiry
             .into_iter()
             .chain(has_work.then_some(now.mono))

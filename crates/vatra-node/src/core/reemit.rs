@@ -1,4 +1,4 @@
-//! Re-emission of events for entries that were repaired after corruption.
+//! Re-emission of events for entries that were repaired after corruption, or withheld by a quarantine.
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -19,11 +19,17 @@ const BYTES_MAX: usize = 4 << 20;
 
 /// Events that are re-emitted in one commit.
 #[derive(Default)]
-struct ReemitBatch {
-    commit: Commit,
+pub(super) struct ReemitBatch {
+    pub(super) commit: Commit,
     update: ReaderUpdate,
     ids: BTreeMap<RecordId, IdRow>,
     bytes: usize,
+}
+
+impl ReemitBatch {
+    pub(super) fn is_full(&self) -> bool {
+        self.commit.stream.len() >= EVENTS_MAX || self.bytes >= BYTES_MAX
+    }
 }
 
 impl NodeCore {
@@ -36,11 +42,13 @@ impl NodeCore {
         let (due, mut has_more) = reemit::due(&snapshot, after, EVENTS_MAX)?;
         let (mut batch, mut last) = (ReemitBatch::default(), after);
         for position in due {
-            if batch.bytes >= BYTES_MAX {
+            if batch.is_full() {
                 has_more = true;
                 break;
             }
-            self.reemit_event(now, &snapshot, position, &mut batch);
+            if self.reemit_event(now, &snapshot, position, 0, &mut batch) {
+                batch.commit.index.push((reemit::key(position), None));
+            }
             last = position;
         }
         self.commit_reemit_batch(batch)?;
@@ -49,16 +57,28 @@ impl NodeCore {
         Ok(())
     }
 
-    /// Adds the event at `position` to `batch` under a new position and clears its pending marker. Does nothing if the
-    /// event is unreadable.
-    fn reemit_event(&self, now: Now, snapshot: &Snapshot, position: Position, batch: &mut ReemitBatch) {
+    /// Adds the event at `position` to `batch` under a new position, with `flags` added to its kind. Returns `false` if
+    /// the event is unreadable.
+    pub(super) fn reemit_event(
+        &self,
+        now: Now,
+        snapshot: &Snapshot,
+        position: Position,
+        flags: u8,
+        batch: &mut ReemitBatch,
+    ) -> bool {
         let next = Position(self.disk.next_position().0 + batch.commit.stream.len() as u64);
         let read = || -> anyhow::Result<Option<(StreamRow, StoredEvent, IdRow)>> {
             let row = snapshot.stream_row(position)?.ok_or_else(|| anyhow!("event not found in the store"))?;
             let known = batch.ids.get(&row.record).copied();
             let id = known.map_or_else(|| snapshot.id(row.record), |id| Ok(Some(id)))?;
             let id = id.ok_or_else(|| anyhow!("the event's record is missing from the ID index"))?;
-            let row = StreamRow { position: next, received: now.wall, ..self.projector.views.origins.unmasked(row) };
+            let row = StreamRow {
+                position: next,
+                received: now.wall,
+                kind: row.kind | flags,
+                ..self.projector.views.origins.unmasked(row)
+            };
             let event = self.projector.views.event(snapshot, &row, expiry::watermark(snapshot)?)?;
             let Some(event) = event else { return Ok(None) };
             // A retraction keeps the summary with which the retracted change was emitted.
@@ -90,13 +110,13 @@ impl NodeCore {
                     error = format!("{error:#}"),
                     "failed to read event for re-emission"
                 );
-                return;
+                return false;
             }
         }
-        batch.commit.index.push((reemit::key(position), None));
+        true
     }
 
-    fn commit_reemit_batch(&mut self, mut batch: ReemitBatch) -> anyhow::Result<()> {
+    pub(super) fn commit_reemit_batch(&mut self, mut batch: ReemitBatch) -> anyhow::Result<()> {
         if batch.commit.index.is_empty() {
             return Ok(());
         }
@@ -105,7 +125,7 @@ impl NodeCore {
         self.commit_rows(&batch.commit)?;
         let events = batch.update.events.len();
         if events > 0 {
-            tracing::info!(events, "re-emitted events of repaired entries");
+            tracing::debug!(events, "re-emitted events");
         }
         self.metrics.reemitted.inc_by(events as u64);
         self.outputs.push(Output::Readers(ReaderUpdate { state: self.projector.state, ..batch.update }));

@@ -5,7 +5,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use vatra_api::{CutStatus, ForkStatus, MemberStatus, QuarantineStatus};
+use vatra_api::{CutStatus, ForkStatus, MemberStatus, QuarantineStatus, QuarantinedOrigin};
 use vatra_model::certificate::NodeCertificate;
 use vatra_model::{Incarnation, LogId, MemberCode, NodeKey, RecordId, WallMs};
 use vatra_projection::incarnations::IncarnationInfo;
@@ -63,6 +63,8 @@ pub(crate) struct Facts {
     pub traffic: TrafficCounters,
     /// Whether the node is running but cannot reach a majority of its site's voters.
     pub lacks_site_quorum: bool,
+    /// The members and nodes whose new records the site withholds.
+    pub quarantined_origins: Vec<QuarantinedOrigin>,
     /// The time at which the site lost its state, unless a subscription has been created or changed since.
     pub site_state_lost_at: Option<WallMs>,
     /// Whether new alerts get no serial numbers until the node has caught up.

@@ -126,6 +126,7 @@ fn collect_facts(config: NodeConfig, stored: Option<StoppedStore>, exists: bool)
         charter_epochs: (stored.charter_epoch, configured),
         quarantine: Vec::new(),
         traffic: TrafficCounters::default(),
+        quarantined_origins: Vec::new(),
         lacks_site_quorum: false,
         cuts: Vec::new(),
         warnings: config.warnings.clone(),

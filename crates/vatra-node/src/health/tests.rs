@@ -89,6 +89,7 @@ fn healthy() -> Facts {
         other_charters: Vec::new(),
         quarantine: Vec::new(),
         traffic: TrafficCounters::default(),
+        quarantined_origins: Vec::new(),
         lacks_site_quorum: false,
         cuts: Vec::new(),
         warnings: Vec::new(),

@@ -89,6 +89,7 @@ impl ApiTask {
             recent: node.shared.recent.clone(),
             durable: node.shared.durable.subscribe(),
             listing: node.shared.listing.clone(),
+            origin_filter: node.shared.origin_filter.clone(),
             node_changes: node.shared.node_changes.subscribe(),
         };
         let node = Origin { member: config.member, node: config.certificate.certificate().key };

@@ -23,6 +23,7 @@ use vatra_transport::{LinkId, Mesh};
 use self::neighbours::Neighbours;
 use crate::audit::AuditWriter;
 use crate::core::local::{CallOptions, LocalOp, LocalResult};
+use crate::core::origin_quarantine::OriginFilter;
 use crate::core::{CoreInput, ImportResult, NodeCore, ReaderUpdate, SealingConfig};
 use crate::health::disk_wait::DiskWait;
 use crate::health::metrics::Metrics;
@@ -84,6 +85,8 @@ pub(crate) struct DriverHandle {
     pub(crate) recent: Arc<RecentEvents>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) quarantine: Arc<Quarantine>,
+    /// The rules that withhold the records of quarantined origins from readers.
+    pub(crate) origin_filter: Arc<OriginFilter>,
     pub(crate) scrub: Arc<Scrub>,
     pub(crate) audit: AuditWriter,
     pub(crate) durable: watch::Sender<Position>,
@@ -117,6 +120,15 @@ impl DriverHandle {
         self.mailbox.try_post(Urgency::Control, Weight::SMALL, read).ok().map(|()| response)
     }
 
+    /// Applies the quarantine rules to the records in `listing` that were created at `from` or later.
+    pub(crate) fn withhold_quarantined(&self, listing: &mut Listing, from: Position) {
+        let snapshot = (!self.origin_filter.rules().is_empty()).then(|| self.views.reader.snapshot().ok()).flatten();
+        // A record that cannot be read here cannot be served either.
+        listing.withhold(from, |record| {
+            u8::try_from(self.origin_filter.rule_for(&self.views, snapshot.as_ref()?, record).ok()??).ok()
+        });
+    }
+
     /// Publishes a committed update to the listing and the event cache. Returns the position of its last event, which
     /// the caller must announce to subscribers.
     fn publish_update(&self, update: ReaderUpdate, at: WallMs) -> Option<Position> {
@@ -133,8 +145,12 @@ impl DriverHandle {
             hiding.filter_map(|event| Some((event.record, event.position, listing.get(event.record)?.summary))),
         );
         summaries.sort_by_key(|(_, position, _)| *position);
+        let first = summaries.first().map(|(_, position, _)| *position);
         for (record, position, summary) in summaries {
             listing.upsert(record, position, at, summary);
+        }
+        if let Some(first) = first {
+            self.withhold_quarantined(&mut listing, first);
         }
         update.hidden.iter().for_each(|record| listing.hide(record));
         update.pruned.iter().for_each(|record| listing.remove(record));
@@ -176,6 +192,8 @@ pub(crate) struct Driver {
     late_inputs: Vec<CoreInput>,
     /// The state that was last announced to subscribers.
     announced: AnnouncedState,
+    /// Notified when the site quarantines or releases an origin.
+    quarantine_changes: watch::Receiver<()>,
 }
 
 impl Driver {
@@ -188,6 +206,8 @@ impl Driver {
         address_book: AddressBook,
     ) -> Driver {
         let published_to = *shared.durable.borrow();
+        let mut quarantine_changes = shared.site.quarantine_changes();
+        quarantine_changes.mark_changed();
         Driver {
             shared,
             clock,
@@ -201,6 +221,7 @@ impl Driver {
             published_to,
             late_inputs: Vec::new(),
             announced: AnnouncedState::default(),
+            quarantine_changes,
         }
     }
 
@@ -238,6 +259,7 @@ impl Driver {
     }
 
     fn round(&mut self, items: impl Iterator<Item = DriverInput>) {
+        self.apply_quarantine_changes();
         let mut inputs = std::mem::take(&mut self.late_inputs);
         for item in items {
             inputs.extend(self.input_of(item));
@@ -310,10 +332,22 @@ impl Driver {
 
     fn set_sealing(&mut self, sealing: SealingConfig) -> anyhow::Result<()> {
         if self.core.set_sealing(sealing)? {
-            let listing = Listing::load(&self.shared.views)?;
+            let mut listing = Listing::load(&self.shared.views)?;
+            self.shared.withhold_quarantined(&mut listing, Position(0));
             *self.shared.listing.write().unwrap_or_else(PoisonError::into_inner) = listing;
         }
         Ok(())
+    }
+
+    fn apply_quarantine_changes(&mut self) {
+        if !self.quarantine_changes.has_changed().unwrap_or(false) {
+            return;
+        }
+        self.quarantine_changes.mark_unchanged();
+        if self.core.set_quarantined(self.shared.site.read(|state| state.quarantined())) {
+            let mut listing = self.shared.listing.write().unwrap_or_else(PoisonError::into_inner);
+            self.shared.withhold_quarantined(&mut listing, Position(0));
+        }
     }
 
     fn allocate_id(&mut self) -> u64 {

@@ -5,7 +5,7 @@ use std::sync::PoisonError;
 
 use vatra_api::{
     Administration, AuditEvent, Caller, Delivery, Erasure, ErasureReceipt, ExerciseStatus, IfMatch, NodeReach,
-    Reachability, Role, ServiceError, ServiceErrorKind,
+    QuarantinedOrigin, Reachability, Role, ServiceError, ServiceErrorKind,
 };
 use vatra_model::draft::AlertDraft;
 use vatra_model::erasure::Statement;
@@ -136,6 +136,18 @@ impl Administration for NodeService {
             Ok(exercises)
         })
         .await
+    }
+
+    async fn quarantined(&self, caller: &Caller) -> Result<Vec<QuarantinedOrigin>, ServiceError> {
+        self.list_quarantine(caller).await
+    }
+
+    async fn quarantine(&self, caller: &Caller, origin: &str, reason: String) -> Result<(), ServiceError> {
+        self.add_quarantine(caller, origin, reason).await
+    }
+
+    async fn release_origin(&self, origin: &str) -> Result<(), ServiceError> {
+        self.release_quarantine(origin).await
     }
 
     fn audit(&self, event: AuditEvent) {

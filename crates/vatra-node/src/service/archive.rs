@@ -18,6 +18,7 @@ use vatra_store::{Snapshot, StreamRow};
 use vatra_stream::EventType;
 
 use super::{Inner, disk_error, store_read_error};
+use crate::core::origin_quarantine::OriginFilter;
 
 /// Fields whose elements are exported as separate objects.
 const SETS: [&str; 5] = ["indicators", "vulnerabilities", "references", "timeline", "instruction"];
@@ -37,7 +38,10 @@ impl Archive for Inner {
         let (mut selected, mut bound) = (Vec::new(), u64::MAX);
         let listing = self.shared.listing.read().unwrap_or_else(PoisonError::into_inner);
         for row in listing.all().filter(|row| {
-            row.summary.record_kind == kind && row.summary.is_exercise == of_exercises && row.lowest_tlp <= clearance
+            row.summary.record_kind == kind
+                && row.summary.is_exercise == of_exercises
+                && row.lowest_tlp <= clearance
+                && row.withheld_by.is_none()
         }) {
             let listed = ArchiveEntry {
                 record: row.record,
@@ -61,7 +65,7 @@ impl Archive for Inner {
     }
 
     fn read(&self, listed: &ArchiveEntry, clearance: Tlp) -> Result<Option<ExportedRecord>, ServiceError> {
-        match read(&self.shared.views, listed, clearance) {
+        match read(&self.shared.views, &self.shared.origin_filter, listed, clearance) {
             Ok(published) => Ok(published),
             Err(error) if disk_error(&error).is_some() => Err(store_read_error(&error)),
             Err(error) => {
@@ -72,7 +76,12 @@ impl Archive for Inner {
     }
 }
 
-fn read(views: &Views, listed: &ArchiveEntry, clearance: Tlp) -> anyhow::Result<Option<ExportedRecord>> {
+fn read(
+    views: &Views,
+    filter: &OriginFilter,
+    listed: &ArchiveEntry,
+    clearance: Tlp,
+) -> anyhow::Result<Option<ExportedRecord>> {
     let snapshot = views.reader.snapshot()?;
     let mut view = views.view(&snapshot, listed.record)?;
     let mut positions = all_positions(&snapshot, listed.record)?;
@@ -104,6 +113,15 @@ fn read(views: &Views, listed: &ArchiveEntry, clearance: Tlp) -> anyhow::Result<
             history,
         }));
     };
+    // After an edit by a quarantined origin, clients keep the version that they have. A withdrawal is never withheld.
+    let is_current =
+        view.as_ref().map(View::summary).is_some_and(|now| !now.status.is_terminal() && now.tlp <= clearance);
+    if let Some(edit) = rows.iter().rfind(|row| event_type(row.kind) != Some(EventType::AlertResponded))
+        && is_current
+        && filter.withholds(views, &snapshot, edit)?
+    {
+        return Ok(None);
+    }
     let issued = view.as_ref().and_then(View::as_alert).map_or(first.received, |alert| alert.issued_at);
     let mut history = History {
         created: issued.min(first.received),

@@ -153,8 +153,8 @@ pub(super) fn totals(inner: &Inner, clearance: Tlp) -> anyhow::Result<Vec<Audien
     let records: Vec<RecordId> = {
         let listing = inner.shared.listing.read().unwrap_or_else(PoisonError::into_inner);
         listing
-            .oldest_first(None)
-            .filter(|row| row.summary.is_sealed && !row.summary.is_exercise)
+            .all()
+            .filter(|row| !row.is_hidden && row.summary.is_sealed && !row.summary.is_exercise)
             .map(|row| row.record)
             .collect()
     };

@@ -136,6 +136,7 @@ impl NodeService {
             },
             quarantine: self.quarantine(),
             traffic: self.traffic(),
+            quarantined_origins: self.quarantined_origins().into_iter().map(|(_, status)| status).collect(),
             lacks_site_quorum: !shared.site.status().has_quorum,
             site_state_lost_at: shared.site.group().and(shared.site.read(|state| {
                 let is_repaired =

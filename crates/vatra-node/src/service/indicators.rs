@@ -11,10 +11,14 @@ use vatra_store::Snapshot;
 
 use super::Inner;
 
-/// Returns a page of an alert's indicators, or `None` if the alert does not exist or is above the client's clearance.
+/// Returns a page of an alert's indicators, or `None` if the alert does not exist, is withheld by a quarantine or is
+/// above the client's clearance.
 pub(super) fn page(inner: &Inner, alert: RecordId, query: &IndicatorsQuery) -> anyhow::Result<Option<IndicatorPage>> {
     let views = &inner.shared.views;
     let snapshot = views.reader.snapshot()?;
+    if inner.shared.origin_filter.rule_for(views, &snapshot, alert)?.is_some() {
+        return Ok(None);
+    }
     let view = views.view(&snapshot, alert)?.filter(|view| view.summary().tlp <= query.clearance);
     let Some(View::Alert(alert)) = view else { return Ok(None) };
     let page =

@@ -14,6 +14,7 @@ use vatra_store::ReadError;
 use vatra_store::engine::EngineError;
 use vatra_stream::{EventBatch, EventSource, EventType, NodeChangeCounts, StoreId, StoredEvent};
 
+use crate::core::origin_quarantine::OriginFilter;
 use crate::service::recent::RecentEvents;
 
 /// Number of stream rows per read when only their positions are needed.
@@ -71,10 +72,26 @@ pub(crate) struct NodeEvents {
     pub(crate) recent: Arc<RecentEvents>,
     pub(crate) durable: watch::Receiver<Position>,
     pub(crate) listing: Arc<RwLock<Listing>>,
+    pub(crate) origin_filter: Arc<OriginFilter>,
     pub(crate) node_changes: watch::Receiver<NodeChangeCounts>,
 }
 
 impl NodeEvents {
+    /// Removes the events that a quarantine withholds.
+    fn filtered(&self, events: Vec<StoredEvent>, end: Position) -> Result<EventBatch, ReadError> {
+        if self.origin_filter.rules().is_empty() {
+            return Ok(EventBatch { events, end });
+        }
+        let (snapshot, mut passed) = (self.views.reader.snapshot()?, Vec::new());
+        for event in events {
+            let row = snapshot.stream_row(event.position)?;
+            if !row.map_or(Ok(false), |row| self.origin_filter.withholds(&self.views, &snapshot, &row))? {
+                passed.push(event);
+            }
+        }
+        Ok(EventBatch { events: passed, end })
+    }
+
     fn event_at(&self, position: Position) -> Result<Option<StoredEvent>, ReadError> {
         let batch = self.events_after(Position(position.0.saturating_sub(1)), 1)?;
         Ok(batch.events.into_iter().find(|event| event.position == position))
@@ -100,7 +117,7 @@ impl EventSource for NodeEvents {
             // Events enter the cache before `durable` announces them, so the next call returns anything beyond this
             // end.
             let end = events.last().map_or(durable.max(after), |event| event.position);
-            return Ok(EventBatch { events, end });
+            return self.filtered(events, end);
         }
         let (events, end) = match self.views.events(after, limit) {
             // The engine was reopened during the read because the disk failed or recovered. Retry rather than end the
@@ -109,7 +126,7 @@ impl EventSource for NodeEvents {
             read => read?,
         };
         self.recent.record_store_read(self.views.reader.last_position().unwrap_or(end));
-        Ok(EventBatch { events, end })
+        self.filtered(events, end)
     }
 
     fn node_changes(&self) -> Option<watch::Receiver<NodeChangeCounts>> {

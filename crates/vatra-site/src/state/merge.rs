@@ -39,6 +39,7 @@ impl Command {
 pub(crate) struct Changes {
     pub(crate) counters: bool,
     pub(crate) claims: bool,
+    pub(crate) quarantine: bool,
     /// A subscription was added, removed, confirmed or given a new version.
     pub(crate) definitions: bool,
     /// The position or report of a subscription has advanced.
@@ -87,6 +88,9 @@ impl SiteState {
         self.last_token = self.last_token.max(other.last_token);
         for (alert, claim) in &other.claims {
             changes.claims |= self.merge_claim(*alert, claim);
+        }
+        for (origin, rule) in &other.quarantine {
+            changes.quarantine |= self.merge_quarantine_rule(*origin, rule);
         }
         for (name, generation) in &other.removed {
             if self.version(name).generation < *generation && self.is_remembered(name, *generation) {
@@ -209,6 +213,10 @@ impl SiteState {
             .map(|scope| (self.excerpt(&scope), other.fragment(&scope)))
             .filter_map(|(ours, mut theirs)| (theirs.merge(&ours) != Changes::default()).then_some(ours))
             .collect();
+        for (origin, rule) in &self.quarantine {
+            let fragment = SiteState { quarantine: [(*origin, rule.clone())].into(), ..SiteState::default() };
+            missing.extend((other.quarantine.get(origin) < Some(rule)).then_some(fragment));
+        }
         let counters = self.fragment(&Scope::Counters);
         missing.extend(other.fragment(&Scope::Counters).merge(&counters).counters.then_some(counters));
         missing

@@ -189,13 +189,26 @@ fn maximal_state_fits_in_one_frame() {
         };
         assert_eq!(put(&mut state, &name(number), now.0, new), Outcome::Done);
     }
+    let heights = (0..QUARANTINE_LOGS_MAX).map(|log| (vatra_model::LogId([log as u8; 16]), 1 << 30)).collect();
+    let active = QuarantineRule {
+        generation: now.0,
+        is_active: true,
+        since: now,
+        by: name(0),
+        reason: "x".repeat(1_024),
+        heights,
+    };
+    for number in 0..quarantine::RULES_MAX {
+        let rule = if number < QUARANTINES_MAX { &active } else { &QuarantineRule::default() };
+        state.merge_quarantine_rule(QuarantinedOrigin::Node(vatra_model::NodeKey([number as u8; 32])), rule);
+    }
     let bytes = codec::encode_serde(&state).len();
     assert!(bytes < FRAME_INFLATED_BYTES_MAX / 8 * 7, "{bytes}");
 }
 
 /// Generates the state of a group after a few commands on two names and one alert, with arbitrary clocks.
 fn states() -> impl Strategy<Value = SiteState> {
-    (prop::collection::vec((0..7_u8, 0..2_u8, 1..6_u64), 0..10), any::<bool>()).prop_map(|(steps, is_backup)| {
+    (prop::collection::vec((0..9_u8, 0..2_u8, 1..6_u64), 0..10), any::<bool>()).prop_map(|(steps, is_backup)| {
         let mut state = SiteState::default();
         for (kind, name, now) in steps {
             let name = name.to_string();
@@ -208,6 +221,11 @@ fn states() -> impl Strategy<Value = SiteState> {
                 3 => state.apply(claim(&name, now, token)),
                 4 => state.apply(Command::Release { alert: ALERT, token: token.unwrap_or(0) }),
                 5 => state.apply(Command::LeaseSerials { year: 2026, count: 1, from: now }),
+                6 | 7 => {
+                    let rule = QuarantineRule { generation: now, is_active: kind == 6, ..QuarantineRule::default() };
+                    state.merge_quarantine_rule(QuarantinedOrigin::Node(vatra_model::NodeKey([1; 32])), &rule);
+                    Outcome::Done
+                }
                 _ => {
                     state.subscriptions.values_mut().for_each(|known| known.version = known.version.revised());
                     Outcome::Done

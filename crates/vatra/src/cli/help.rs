@@ -16,7 +16,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Alerts and contacts", &["alert", "contact", "duty", "console", "audience", "erase"]),
     ("Integrations", &["tail", "subscription", "sink", "inbox", "token"]),
     ("Monitoring", &["status", "doctor", "digest", "audit"]),
-    ("Node administration", &["node", "peer", "bundle", "fsck"]),
+    ("Node administration", &["node", "peer", "quarantine", "bundle", "fsck"]),
     ("Federation", &["join", "member", "charter"]),
     ("Drills and testing", &["exercise", "link", "lab"]),
     ("Shell", &["completions", "man"]),

@@ -58,6 +58,18 @@ impl Administration for super::Node {
         Ok(Vec::new())
     }
 
+    async fn quarantined(&self, _: &Caller) -> Result<Vec<QuarantinedOrigin>, ServiceError> {
+        Ok(Vec::new())
+    }
+
+    async fn quarantine(&self, _: &Caller, _: &str, _: String) -> Result<(), ServiceError> {
+        Ok(())
+    }
+
+    async fn release_origin(&self, _: &str) -> Result<(), ServiceError> {
+        Ok(())
+    }
+
     fn audit(&self, _: AuditEvent) {}
 
     async fn flush_audit(&self) {}

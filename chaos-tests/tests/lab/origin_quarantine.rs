@@ -1,0 +1,108 @@
+//! Local quarantine of a member or a node.
+
+use anyhow::Result;
+use chaos_tests::lab::receiver::Receiver;
+use chaos_tests::lab::{Lab, LabConfig, Start};
+use serde_json::json;
+
+use crate::erasure::vatra;
+use crate::site_lab::{SECONDS_MAX, SiteLab, alert, has_seen};
+
+const UA: usize = 0;
+const LT: usize = 1;
+const PL: usize = 2;
+
+/// Returns the types of the events about `record` in a replay of a node's stream up to the record `last`.
+fn replayed(lab: &Lab, node: usize, record: &str, last: &str) -> Result<Vec<String>> {
+    let stream = lab.client(node).follow(Start::First)?;
+    stream.wait(SECONDS_MAX, "the last record", |events| events.iter().any(|event| event.subject == last))?;
+    Ok(stream.events().into_iter().filter(|event| event.subject == record).map(|event| event.kind).collect())
+}
+
+#[test]
+fn new_records_of_a_quarantined_member_are_withheld_until_release() -> Result<()> {
+    let mut lab = Lab::running(&LabConfig::of(&["UA", "LT", "PL"]))?;
+    let earlier = lab.client(LT).publish(&alert("Earlier", "green"))?.id;
+    lab.wait_alert_count(1, SECONDS_MAX)?;
+    for (origin, problem) in [("XX", "neither a member nor a node"), ("UA", "includes this node")] {
+        let output = lab.cli(UA).run(["quarantine", "add", origin])?;
+        assert!(output.stderr.contains(problem), "{}", output.stderr);
+    }
+    vatra(&lab, UA, "quarantine add LT --reason flood")?;
+    // PL relays everything from here on.
+    lab.client(UA).cut(json!(["LT"]), 600, "relay")?;
+    let withheld = lab.client(LT).publish(&alert("Withheld", "green"))?.id;
+    let sealed = lab.client(LT).publish(&alert("Withheld and sealed", "amber"))?.id;
+    lab.client(LT).update(&earlier, &json!({"title": "Withheld edit"}))?;
+    lab.wait_until(SECONDS_MAX, "the relay", || lab.client(PL).has_alert(&withheld))?;
+    lab.client(PL).respond(&withheld, &json!({"note": "Seen"}))?;
+    lab.wait_until(SECONDS_MAX, "equal digests", || Ok(lab.client(UA).digest()? == lab.client(PL).digest()?))?;
+    lab.wait_converged(&[UA, LT], SECONDS_MAX)?;
+
+    let check_hidden = |lab: &Lab| -> Result<()> {
+        let last = lab.client(UA).publish(&alert("Own", "green"))?.id;
+        assert_eq!(replayed(lab, UA, &withheld, &last)?, [""; 0]);
+        assert_eq!(replayed(lab, UA, &earlier, &last)?, ["vatra.alert.created"]);
+        for path in ["", "/history", "/indicators", "/reach"] {
+            lab.client(UA).get(&format!("/api/v1/alerts/{withheld}{path}"))?.expect_status(404)?;
+        }
+        for path in ["/api/v1/alerts", "/api/v1/alerts?text=Withheld", "/api/v1/board", "/api/v1/duty"] {
+            let page = lab.client(UA).get(path)?.expect_status(200)?.to_string();
+            assert!(!page.contains(&withheld) && !page.contains(&sealed), "{path}: {page}");
+        }
+        let feed = lab.client(UA).get("/feeds/misp/manifest.json")?.expect_status(200)?.to_string();
+        assert!(feed.contains("Own") && !feed.contains("Withheld"), "{feed}");
+        assert_eq!(vatra(lab, UA, "quarantine list")?["items"][0]["withheld"], 2);
+        assert!(lab.client(UA).get("/api/v1/doctor")?.expect_status(200)?.to_string().contains("origin-quarantined"));
+        Ok(())
+    };
+    check_hidden(&lab)?;
+    lab.node_mut(UA).stop()?;
+    vatra(&lab, UA, "fsck --repair")?;
+    lab.start(UA)?;
+    check_hidden(&lab)?;
+
+    let stream = lab.client(UA).follow(Start::Now)?;
+    let wait_for = |kind: &str, record: &str| {
+        stream
+            .wait(SECONDS_MAX, kind, |events| events.iter().any(|event| event.kind == kind && event.subject == record))
+    };
+    lab.client(LT).post(&format!("/api/v1/alerts/{earlier}/cancel"), &json!({}))?.expect_status(200)?;
+    wait_for("vatra.alert.cancelled", &earlier)?;
+    vatra(&lab, UA, "quarantine release LT")?;
+    assert!(lab.client(UA).has_alert(&withheld)?);
+    wait_for("vatra.alert.created", &sealed)?;
+    wait_for("vatra.alert.created", &withheld)?;
+    wait_for("vatra.alert.responded", &withheld)?;
+    wait_for("vatra.alert.updated", &earlier)?;
+    let history = |node| lab.client(node).get(&format!("/api/v1/alerts/{withheld}/history"))?.expect_status(200);
+    assert_eq!(history(UA)?["items"].as_array().map(Vec::len), Some(2));
+    Ok(())
+}
+
+#[test]
+fn quarantine_of_a_node_applies_to_the_whole_site_and_survives_failover() -> Result<()> {
+    let mut site = SiteLab::start(2)?;
+    let receiver = Receiver::start()?;
+    site.add_sink(site.client(0), "hook", &receiver, "green")?;
+    let earlier = site.deliver(&receiver, "Earlier", "green")?;
+    site.wait("the first alert", || site.client(0).has_alert(&earlier))?;
+    let name = site.client(2).status()?["name"].as_str().unwrap_or_default().to_owned();
+    site.run(0, &format!("quarantine add {name}"))?;
+    site.wait("the rule at the sibling", || site.reports(1, "origin-quarantined"))?;
+    let withheld = site.client(2).publish(&alert("Withheld", "green"))?.id;
+    site.lab.wait_converged(&[0, 1, 2], SECONDS_MAX)?;
+
+    // A node with a new disk receives both alerts during the quarantine, and must tell them apart.
+    site.while_stopped(1, |site| Ok(std::fs::remove_dir_all(site.path(1, "store"))?))?;
+    site.lab.wait_converged(&[0, 1, 2], SECONDS_MAX)?;
+    assert_eq!((site.client(1).has_alert(&earlier)?, site.client(1).has_alert(&withheld)?), (true, false));
+    site.client(0).publish(&alert("Own", "green"))?;
+    site.wait("a later alert", || Ok(has_seen(&receiver, "Own")))?;
+    assert!(!has_seen(&receiver, "Withheld"));
+
+    // Release needs no quorum.
+    site.lab.node_mut(0).kill()?;
+    site.run(1, &format!("quarantine release {name}"))?;
+    site.wait("the withheld alert", || Ok(has_seen(&receiver, "Withheld")))
+}

@@ -1,0 +1,223 @@
+//! Local quarantine of an origin: its new changes are stored and applied, but withheld from readers (ADR 0076).
+//!
+//! The site decides which origins are in quarantine. The core records the stream position at which each rule took
+//! effect on this node, and re-emits the withheld events when the origin is released.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, PoisonError, RwLock};
+
+use serde::{Deserialize, Serialize};
+use vatra_model::view::Summary;
+use vatra_model::{Position, RecordId, codec};
+use vatra_projection::views::{Views, event_type};
+use vatra_replica::Now;
+use vatra_site::{QuarantineRule, QuarantinedOrigin};
+use vatra_store::{ReadError, Snapshot, StreamRow};
+use vatra_stream::EventType;
+
+use super::NodeCore;
+use super::reemit::ReemitBatch;
+
+/// Prefix of the index rows that store the applied rules. The rule's origin and generation follow.
+const PREFIX: &[u8] = b"withheld/";
+/// Maximum number of stored rules that are read at startup.
+const STORED_RULES_MAX: usize = 4_096;
+/// Maximum number of stream rows that one step of a release examines.
+const RELEASE_ROWS_MAX: usize = 512;
+
+/// A quarantine rule as this node applies it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct AppliedRule {
+    pub(crate) origin: QuarantinedOrigin,
+    rule: QuarantineRule,
+    /// The first stream position that the rule applies to. Readers may already have received earlier ones.
+    from: Position,
+    /// Once the origin is released: the position up to which events have been re-emitted, and the last one to examine.
+    release: Option<(Position, Position)>,
+}
+
+impl AppliedRule {
+    fn key(&self) -> Vec<u8> {
+        [PREFIX, &codec::encode_serde(&(self.origin, self.rule.generation))].concat()
+    }
+
+    /// Returns whether the origin wrote the change of `row` during the quarantine.
+    fn covers(&self, views: &Views, snapshot: &Snapshot, row: &StreamRow) -> bool {
+        row.position >= self.from
+            && match views.origins.get(&row.log) {
+                Some(writer) => {
+                    self.origin.includes(writer.member, writer.node)
+                        && self.rule.heights.get(&row.log).is_none_or(|height| row.seq.0 >= *height)
+                }
+                // A stray is new whatever its sequence number, because the origin can fork its log anywhere.
+                None => views
+                    .entry(snapshot, row.log, row.seq)
+                    .is_ok_and(|stray| self.origin.includes(stray.origin.member, stray.origin.node)),
+            }
+    }
+
+    fn withholds_record(&self, views: &Views, snapshot: &Snapshot, record: RecordId) -> Result<bool, ReadError> {
+        let Some(id) = snapshot.id(record)?.filter(|id| id.created >= self.from) else { return Ok(false) };
+        Ok(snapshot.stream_row(id.created)?.is_some_and(|row| self.covers(views, snapshot, &row)))
+    }
+
+    fn withholds_event(&self, views: &Views, snapshot: &Snapshot, row: &StreamRow) -> Result<bool, ReadError> {
+        Ok(self.withholds_record(views, snapshot, row.record)?
+            || (self.covers(views, snapshot, row) && !restricts_record(&views.origins.unmasked(*row))))
+    }
+}
+
+/// Returns whether `row` ends its record or raises its label. Readers that have the record must learn of that.
+fn restricts_record(row: &StreamRow) -> bool {
+    let summaries = row.before.as_ref().and_then(Summary::from_bytes).zip(Summary::from_bytes(&row.summary));
+    event_type(row.kind).is_some_and(EventType::is_retraction)
+        || summaries.is_some_and(|(before, after)| {
+            after.tlp > before.tlp
+                || (after.status.is_terminal() && !before.status.is_terminal())
+                || (after.is_expired && !before.is_expired)
+        })
+}
+
+/// The active rules, shared with the readers of the store.
+#[derive(Debug, Default)]
+pub(crate) struct OriginFilter(RwLock<Arc<[AppliedRule]>>);
+
+impl OriginFilter {
+    pub(crate) fn rules(&self) -> Arc<[AppliedRule]> {
+        self.0.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Returns the index in [`OriginFilter::rules`] of a rule that hides `record`, if a quarantined origin created it.
+    pub(crate) fn rule_for(
+        &self,
+        views: &Views,
+        snapshot: &Snapshot,
+        record: RecordId,
+    ) -> Result<Option<usize>, ReadError> {
+        for (index, rule) in self.rules().iter().enumerate() {
+            if rule.withholds_record(views, snapshot, record)? {
+                return Ok(Some(index));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns whether the event of `row` must not be delivered.
+    pub(crate) fn withholds(&self, views: &Views, snapshot: &Snapshot, row: &StreamRow) -> Result<bool, ReadError> {
+        for rule in self.rules().iter() {
+            if rule.withholds_event(views, snapshot, row)? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+}
+
+/// The core's quarantine state.
+#[derive(Default)]
+pub(super) struct OriginQuarantine {
+    pub(super) filter: Arc<OriginFilter>,
+    /// The rules of released origins whose events have not all been re-emitted.
+    releases: Vec<AppliedRule>,
+    /// Whether the rules in the store are out of date.
+    is_unsaved: bool,
+}
+
+impl OriginQuarantine {
+    pub(super) fn has_work(&self) -> bool {
+        self.is_unsaved || !self.releases.is_empty()
+    }
+}
+
+impl NodeCore {
+    pub(crate) fn origin_filter(&self) -> &Arc<OriginFilter> {
+        &self.backlog.origin_quarantine.filter
+    }
+
+    /// Loads the applied rules at startup, and reconciles them with the site's `rules`.
+    pub(crate) fn restore_quarantined(
+        &mut self,
+        rules: BTreeMap<QuarantinedOrigin, QuarantineRule>,
+    ) -> anyhow::Result<()> {
+        let rows = self.views().reader.snapshot()?.index_with_prefix(PREFIX, None, STORED_RULES_MAX)?.rows;
+        let stored = rows.iter().map(|(_, row)| codec::decode_serde::<AppliedRule>(row, "a quarantine rule"));
+        let (active, releases): (Vec<_>, Vec<_>) =
+            stored.collect::<Result<Vec<_>, _>>()?.into_iter().partition(|applied| applied.release.is_none());
+        let filter = Arc::new(OriginFilter(RwLock::new(active.into())));
+        self.backlog.origin_quarantine = OriginQuarantine { filter, releases, is_unsaved: false };
+        // A rule that the store lacks is older than the store, which has been rebuilt or restored.
+        self.replace_rules(rules, Position(1));
+        Ok(())
+    }
+
+    /// Applies the site's `rules` from the next stream position on, even if the store is read-only. Returns whether
+    /// they may differ from the previous ones.
+    pub(crate) fn set_quarantined(&mut self, rules: BTreeMap<QuarantinedOrigin, QuarantineRule>) -> bool {
+        self.replace_rules(rules, self.disk.next_position());
+        self.backlog.origin_quarantine.is_unsaved
+    }
+
+    fn replace_rules(&mut self, mut rules: BTreeMap<QuarantinedOrigin, QuarantineRule>, from: Position) {
+        let last = self.last_position();
+        let state = &mut self.backlog.origin_quarantine;
+        let mut active = Vec::new();
+        for applied in state.filter.rules().iter().cloned() {
+            // If an origin is still in quarantine, keep its earlier rule, so that nothing is released by accident.
+            if rules.remove(&applied.origin).is_some() {
+                active.push(applied);
+            } else {
+                state.releases.push(AppliedRule { release: Some((Position(0), last)), ..applied });
+                state.is_unsaved = true;
+            }
+        }
+        state.is_unsaved |= !rules.is_empty();
+        active.extend(rules.into_iter().map(|(origin, rule)| AppliedRule { origin, rule, from, release: None }));
+        *state.filter.0.write().unwrap_or_else(PoisonError::into_inner) = active.into();
+    }
+
+    /// Saves the rules if they have changed, or re-emits the next events of a released origin.
+    pub(super) fn continue_release(&mut self, now: Now) -> anyhow::Result<()> {
+        let (state, mut batch) = (&self.backlog.origin_quarantine, ReemitBatch::default());
+        if state.is_unsaved {
+            let row = |applied: &AppliedRule| (applied.key(), Some(codec::encode_serde(applied)));
+            batch.commit.index.extend(state.releases.iter().chain(state.filter.rules().iter()).map(row));
+            self.commit_reemit_batch(batch)?;
+            self.backlog.origin_quarantine.is_unsaved = false;
+            return Ok(());
+        }
+        let Some((released, (mut at, last))) = state.releases.first().and_then(|rule| Some((rule, rule.release?)))
+        else {
+            return Ok(());
+        };
+        // Ignore where the rule took effect on this node. A sibling may have applied it earlier, and a sink that has
+        // moved here from that sibling has then missed those events too.
+        let scope = AppliedRule { from: Position(1), ..released.clone() };
+        let (views, snapshot) = (self.views(), self.views().reader.snapshot()?);
+        let page = snapshot.stream_after(at, RELEASE_ROWS_MAX)?;
+        for row in page.rows.iter().take_while(|row| row.position <= last) {
+            if scope.withholds_event(views, &snapshot, row)?
+                && !state.filter.withholds(views, &snapshot, row)?
+                && !views.is_revoked(&snapshot, row).unwrap_or(false)
+            {
+                // A notice is not a change, so it neither extends the record's history nor counts as delivered when a
+                // portable cursor covers its entry.
+                self.reemit_event(now, &snapshot, row.position, StreamRow::NOTICE, &mut batch);
+            }
+            at = row.position;
+            if batch.is_full() {
+                break;
+            }
+        }
+        if !batch.is_full() {
+            at = page.last.filter(|_| page.has_more).unwrap_or(last);
+        }
+        let remaining = (at < last).then(|| AppliedRule { release: Some((at, last)), ..released.clone() });
+        // Progress without events is not worth a commit: repeating it after a crash has no effect.
+        if remaining.is_none() || !batch.commit.stream.is_empty() {
+            batch.commit.index.push((released.key(), remaining.as_ref().map(codec::encode_serde)));
+            self.commit_reemit_batch(batch)?;
+        }
+        self.backlog.origin_quarantine.releases.splice(..1, remaining);
+        Ok(())
+    }
+}
