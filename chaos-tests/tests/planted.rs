@@ -239,12 +239,13 @@ fn retroactive_revocation(setup: Setup) -> Vec<String> {
     let (key, disk) = (world.nodes[3].key(), world.nodes[3].disk.durable());
     let own = disk.logs.keys().filter(|log| disk.origin(log).is_some_and(|(_, origin)| origin == key));
     let heads = own.map(|log| (*log, disk.trunk(log))).filter(|(_, head)| head.height > 0);
-    let last_valid = heads.map(|(log, head)| (log, Seq(head.height - 1), head.head)).collect();
+    let last_valid: Vec<_> = heads.map(|(log, head)| (log, Seq(head.height - 1), head.head)).collect();
     world.work_for(20, 50);
     world.publish(3, Class::Routine);
     world.settle(5_000);
     world.federation.next_epoch(|epoch| {
-        epoch.revocations = vec![Revocation { name: String::new(), only_of: None, key, last_valid }]
+        epoch.revocations =
+            vec![Revocation { name: String::new(), only_of: None, key, cut: last_valid.into_iter().collect() }]
     });
     world.install_charter(0);
     world.run_for(3_000);

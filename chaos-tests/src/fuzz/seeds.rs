@@ -73,6 +73,7 @@ pub(super) fn charter(epochs: u64) -> Charter {
         federation: "a federation".into(),
         members: vec![member],
         revocations: Vec::new(),
+        cuts: Vec::new(),
         groups: Default::default(),
         retention: None,
     };
@@ -84,7 +85,12 @@ pub(super) fn charter(epochs: u64) -> Charter {
     let mut charter = Charter::from_first_epoch(sign(&epoch)).expect("all members have signed");
     for number in 2..=epochs {
         let last_valid = vec![(LogId([4; 16]), Seq(5), EntryHash([6; 32]))];
-        epoch.revocations = vec![Revocation { name: String::new(), only_of: None, key: NodeKey([9; 32]), last_valid }];
+        epoch.revocations = vec![Revocation {
+            name: String::new(),
+            only_of: None,
+            key: NodeKey([9; 32]),
+            cut: last_valid.into_iter().collect(),
+        }];
         (epoch.epoch, epoch.previous) = (number, charter.hash());
         charter.extend(sign(&epoch)).expect("the epoch extends the charter");
     }

@@ -15,7 +15,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use vatra_model::certificate::SignedCertificate;
-use vatra_model::charter::{Charter, LogEnd};
+use vatra_model::charter::{Charter, LogEnd, Writer};
 use vatra_model::erasure::Statement;
 use vatra_model::fork::fork_head;
 use vatra_model::{CheckedEntry, EntryHash, Frontier, Head, Hlc, Incarnation, LogId, MemberCode, NodeKey, Seq, WallMs};
@@ -34,7 +34,7 @@ pub struct Image {
     /// Descriptor and head of each log.
     pub logs: BTreeMap<LogId, LogRow>,
     /// Member and origin node of each log.
-    origins: BTreeMap<LogId, (MemberCode, NodeKey)>,
+    origins: BTreeMap<LogId, Writer>,
     /// Proved forks, by log.
     pub forks: BTreeMap<LogId, CheckedFork>,
     /// The newest charter, encoded.
@@ -278,7 +278,7 @@ impl Image {
             match SignedCertificate::decode(&row.descriptor.certificate) {
                 Ok(certificate) => {
                     let certificate = certificate.certificate();
-                    self.origins.insert(*log, (certificate.member, certificate.key));
+                    self.origins.insert(*log, Writer::new(certificate, row.descriptor.incarnation));
                 }
                 Err(_) => drop(self.origins.remove(log)),
             }
@@ -317,8 +317,7 @@ impl Image {
 
     /// Returns the end that a revocation sets for `log`, or `None` if its key is not revoked.
     fn end_of(&self, log: &LogId) -> Option<LogEnd> {
-        let (member, origin) = self.origins.get(log)?;
-        self.revoking_charter.as_ref()?.log_end(*member, origin, log)
+        self.revoking_charter.as_ref()?.log_end(*self.origins.get(log)?, log)
     }
 
     /// Returns whether an entry is valid as far as revocations are concerned.
@@ -385,7 +384,7 @@ impl Image {
     /// Returns the member and origin node of `log`, according to its descriptor.
     #[must_use]
     pub fn origin(&self, log: &LogId) -> Option<(MemberCode, NodeKey)> {
-        self.logs.contains_key(log).then(|| self.origins.get(log).copied())?
+        self.logs.contains_key(log).then(|| self.origins.get(log).map(|writer| (writer.member, writer.key)))?
     }
 
     /// Returns whether `log` is stored without a gap up to `height`.

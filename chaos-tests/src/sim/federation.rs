@@ -1,7 +1,9 @@
 //! Simulated federation: members, root keys, nodes and charter, all derived from the seed.
 
 use vatra_model::certificate::{NodeCertificate, SignedCertificate};
-use vatra_model::charter::{Charter, CharterEpoch, CharterMember, MemberRole, OwnRevocation, Revocation, SignedEpoch};
+use vatra_model::charter::{
+    Charter, CharterEpoch, CharterMember, Cut, MemberCut, MemberRole, OwnRevocation, Revocation, SignedEpoch,
+};
 use vatra_model::{EntryHash, LogId, MemberCode, NodeKey, RootKey, Secret, Seq, WallMs};
 use vatra_seal::{SealingKeys, public_key};
 
@@ -52,6 +54,7 @@ impl Federation {
             federation: name.to_owned(),
             members: founding_members,
             revocations: Vec::new(),
+            cuts: Vec::new(),
             groups: Default::default(),
             retention: None,
         };
@@ -74,12 +77,19 @@ impl Federation {
     }
 
     /// Appends an epoch, edited by `change` and signed by all members, and returns the new charter.
+    ///
+    /// If `change` states no member cuts, each one that the epoch requires keeps nothing.
     pub fn next_epoch(&mut self, change: impl FnOnce(&mut CharterEpoch)) -> &Charter {
         let mut epoch = self.charter.current().clone();
         epoch.epoch += 1;
         epoch.previous = self.charter.hash();
         epoch.revocations = self.charter.own_revocations_for_epoch();
+        epoch.cuts.clear();
         change(&mut epoch);
+        if epoch.cuts.is_empty() {
+            let nothing = |member| MemberCut { member, trusted: Vec::new(), cut: Cut::default() };
+            epoch.cuts = epoch.members_to_cut(self.charter.current()).into_iter().map(nothing).collect();
+        }
         let signed = sign_epoch(&self.roots, epoch);
         self.charter.extend(signed).expect("all members have signed the successor of the last epoch");
         &self.charter
@@ -133,13 +143,13 @@ impl Federation {
     /// Revokes a node's key with the root key of its own member, which needs no other signature.
     pub fn revoke_own_key(&mut self, site: usize, last_valid: Vec<(LogId, Seq, EntryHash)>) {
         let Site { member, key, .. } = self.sites[site];
-        self.revoke_key_of(member, key, last_valid);
+        self.revoke_key_of(member, key, last_valid.into_iter().collect());
     }
 
-    pub(crate) fn revoke_key_of(&mut self, member: MemberCode, key: NodeKey, last_valid: Vec<(LogId, Seq, EntryHash)>) {
-        let revocation = Revocation { name: String::new(), only_of: None, key, last_valid };
+    pub(crate) fn revoke_key_of(&mut self, member: MemberCode, key: NodeKey, cut: Cut) {
+        let revocation = Revocation { name: String::new(), only_of: None, key, cut };
         let own = OwnRevocation::sign(self.charter.founding_hash(), member, revocation, self.root_of(member))
-            .expect("the revocation is within the log limit");
+            .expect("the revocation has a valid name");
         self.charter.revoke(own).expect("the member's root key has signed");
     }
 

@@ -7,6 +7,7 @@ mod chaos;
 mod charter_review;
 mod clients;
 mod clocks;
+mod cuts;
 mod erasure;
 mod exercises;
 mod failing_disk;

@@ -79,7 +79,7 @@ fn revocation_retracts_parts() {
             name: String::new(),
             only_of: None,
             key: world.nodes[3].key(),
-            last_valid: vec![(log, Seq(head.height - 1), head.head)],
+            cut: [(log, Seq(head.height - 1), head.head)].into_iter().collect(),
         };
         world.federation.next_epoch(|epoch| epoch.revocations = vec![revocation]);
         world.install_charter(0);

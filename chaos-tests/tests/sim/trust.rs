@@ -62,7 +62,7 @@ fn revoked_node_is_disconnected_and_keeps_earlier_entries() {
                 name: String::new(),
                 only_of: None,
                 key: revoked,
-                last_valid: vec![(log, Seq(head.height - 1), head.head)],
+                cut: [(log, Seq(head.height - 1), head.head)].into_iter().collect(),
             }];
         });
         world.install_charter(0);
@@ -121,7 +121,8 @@ fn revocation_converges_in_every_arrival_order() {
         if is_by_member {
             world.federation.revoke_own_key(3, last_valid);
         } else {
-            let revocation = Revocation { name: String::new(), only_of: None, key, last_valid };
+            let revocation =
+                Revocation { name: String::new(), only_of: None, key, cut: last_valid.into_iter().collect() };
             world.federation.next_epoch(|epoch| epoch.revocations = vec![revocation]);
         }
         for (node, order) in of_node.into_iter().enumerate() {

@@ -125,7 +125,7 @@ pub use erasures::{Erasure, ErasureReceipt};
 pub use error::{ServiceError, ServiceErrorKind};
 pub use exercises::{ControlCommand, ExerciseStatus};
 pub use indicators::{IndicatorCursor, IndicatorPage, IndicatorsQuery, ParseIndicatorCursorError};
-pub use logs::{LogEntry, LogHead, LogsQuery};
+pub use logs::{LogContents, LogEntry, LogHead, LogStatement, LogsQuery, StatementKind};
 pub use members::{
     Delivery, ForkStatus, IncarnationStatus, MemberReach, MemberStatus, NodeReach, NodeStatus, QuarantineStatus, Reach,
     Reachability,

@@ -2,13 +2,16 @@
 //!
 //! Epoch 1 must be signed by a majority of its own full members, and each later epoch by a majority of the full members
 //! of the previous epoch. Signatures are collected offline, in any order. Between epochs, a member can unilaterally
-//! revoke its own nodes ([`OwnRevocation`]) or rotate its sealing key. See `docs/reference/protocol.md`, section 5.
+//! revoke its own nodes ([`OwnRevocation`]) or rotate its sealing key. Whatever ends a right to write states a [`Cut`].
+//! See `docs/reference/protocol.md`, section 5.
 
+mod cut;
 mod epoch;
 mod merge;
 mod own_revocation;
 mod rekey;
 mod revoked;
+mod terms;
 
 use minicbor::Encoder;
 use sha2::{Digest, Sha256};
@@ -17,27 +20,29 @@ use thiserror::Error;
 use self::own_revocation::Insertion;
 use crate::certificate::{CertificateError, SignedCertificate};
 use crate::change::ChangeError;
-use crate::ids::{LogId, MemberCode, NodeKey};
+use crate::ids::{MemberCode, NodeKey};
 
+pub use cut::{Cut, LogEnd, MemberCut};
 pub use epoch::{CharterEpoch, CharterMember, MemberRole, Retention, Revocation, SignedEpoch};
 pub use merge::MergeOutcome;
 pub use own_revocation::OwnRevocation;
-pub use revoked::LogEnd;
+pub use terms::Writer;
 
 /// Maximum size of an encoded charter, including all epochs, in bytes.
-pub const CHARTER_BYTES_MAX: usize = 1024 * 1024;
+pub const CHARTER_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// Maximum number of epochs in a charter.
 pub const CHARTER_EPOCHS_MAX: usize = 1024;
 /// Maximum length of a federation or member name in bytes.
 pub const CHARTER_NAME_BYTES_MAX: usize = 128;
 /// Maximum number of addresses per member.
 pub const MEMBER_ADDRESSES_MAX: usize = 16;
-/// Maximum number of revocations per epoch.
-pub const REVOCATIONS_MAX: usize = 256;
-/// Maximum number of logs listed in one revocation.
-pub const REVOCATION_LOGS_MAX: usize = 64;
 /// Maximum number of unilateral revocations per member that no epoch includes yet.
-pub const OWN_REVOCATIONS_MAX: usize = 32;
+pub const OWN_REVOCATIONS_MAX: usize = 256;
+/// Maximum encoded size in bytes of these revocations per member, so that one member cannot fill the charter. A log
+/// takes about 54 bytes.
+pub const OWN_REVOCATIONS_BYTES_MAX: usize = 1024 * 1024;
+/// Maximum number of nodes that remain trusted when a member's root key is replaced.
+pub const TRUSTED_NODES_MAX: usize = 256;
 /// Maximum number of sealing key rotations retained per member. Older ones are dropped.
 pub const REKEYS_MAX: usize = 16;
 /// Maximum number of groups per epoch.
@@ -51,8 +56,10 @@ pub struct Charter {
     epochs: Vec<SignedEpoch>,
     /// Unilateral revocations that no epoch includes yet, sorted.
     own: Vec<OwnRevocation>,
-    /// Combined effect of the revocations in `epochs` and `own`.
+    /// Combined effect of the revocations in `epochs`.
     revoked: revoked::RevokedKeys,
+    /// Combined effect of the member lists and member cuts in `epochs`.
+    terms: terms::Terms,
     /// Unilateral sealing key rotations, sorted.
     rekeys: Vec<rekey::Rekey>,
 }
@@ -131,16 +138,20 @@ impl Charter {
             return Err(CharterError::Chain { expected_after: 0, found: first.epoch.epoch });
         }
         check_votes(&first, &first.epoch)?;
-        let mut revoked = revoked::RevokedKeys::default();
-        revoked.add(&first.epoch);
-        Ok(Charter { epochs: vec![first], own: Vec::new(), revoked, rekeys: Vec::new() })
+        if !first.epoch.cuts.is_empty() {
+            return Err(CharterError::Rule { epoch: 1, problem: "the first epoch cannot cut a member".into() });
+        }
+        let (revoked, terms) = Default::default();
+        let mut charter = Charter { epochs: Vec::new(), own: Vec::new(), revoked, terms, rekeys: Vec::new() };
+        charter.push(first);
+        Ok(charter)
     }
 
     /// Appends the next epoch.
     ///
     /// # Errors
     /// Returns a [`CharterError`] if `next` does not extend the chain, is not signed by a majority of the current full
-    /// members, or replaces only one of a member's two keys.
+    /// members, replaces only one of a member's two keys, or does not state exactly the required cuts.
     pub fn extend(&mut self, next: SignedEpoch) -> Result<(), CharterError> {
         let last = self.last();
         let chain = CharterError::Chain { expected_after: last.epoch.epoch, found: next.epoch.epoch };
@@ -149,6 +160,20 @@ impl Charter {
             return Err(chain);
         }
         check_votes(&next, &last.epoch)?;
+        self.append(next)
+    }
+
+    /// Returns the charter as it would be with the draft `next`, whose number and signatures are not checked.
+    ///
+    /// # Errors
+    /// Returns a [`CharterError`] if the content of `next` would be rejected by [`Charter::extend`].
+    pub fn preview(&self, next: SignedEpoch) -> Result<Charter, CharterError> {
+        let mut charter = self.clone();
+        charter.append(next).map(|()| charter)
+    }
+
+    fn append(&mut self, next: SignedEpoch) -> Result<(), CharterError> {
+        let last = self.last();
         // A member's key rotations are valid only while its root key is. Replacing only the root key would reinstate a
         // retired sealing key, and a sealing key replaced alone could be overridden by a rotation.
         let replaces_one_key = |new: &&CharterMember| {
@@ -157,18 +182,30 @@ impl Charter {
         if let Some(member) = next.epoch.members.iter().find(replaces_one_key) {
             return Err(CharterError::OneKeyReplaced { member: member.code });
         }
-        self.revoked.add(&next.epoch);
-        self.epochs.push(next);
+        self.check_cuts(&next.epoch)?;
+        // A unilateral revocation lapses with the root key that signed it. Otherwise the former holder of that key could
+        // still retract entries at any node that receives its revocation before this epoch.
+        let root = |epoch: &CharterEpoch, member| epoch.member(member).map(|listed| listed.root);
+        let mut own = self.own.clone();
+        own.retain(|own| root(&next.epoch, own.member) == root(&last.epoch, own.member));
+        self.push(next);
+        own.retain(|own| !self.revoked.covers(&own.revocation, Some(own.member)));
+        self.own = own;
         self.keep_valid_rekeys(self.rekeys.clone());
-        self.own.retain(|own| !self.revoked.covers(&own.revocation, Some(own.member)));
         Ok(())
+    }
+
+    fn push(&mut self, epoch: SignedEpoch) {
+        self.revoked.add(&epoch.epoch.revocations);
+        self.epochs.push(epoch);
+        self.index_terms();
     }
 
     /// Adds a member's unilateral revocation of one of its own node keys. Returns `false` if it is redundant.
     ///
     /// # Errors
     /// Returns [`CharterError::Own`] if the member is not in the current epoch, its root key did not sign the
-    /// revocation, or it already has [`OWN_REVOCATIONS_MAX`] unilateral revocations.
+    /// revocation, or it would exceed [`OWN_REVOCATIONS_MAX`] or [`OWN_REVOCATIONS_BYTES_MAX`].
     pub fn revoke(&mut self, own: OwnRevocation) -> Result<bool, CharterError> {
         let problem = "the member is not in the charter".to_owned();
         let member = self.current().member(own.member).ok_or(CharterError::Own { member: own.member, problem })?;
@@ -176,15 +213,16 @@ impl Charter {
             Insertion::Redundant => return Ok(false),
             Insertion::Full => {
                 let problem = format!(
-                    "the member already has {OWN_REVOCATIONS_MAX} unilateral revocations; include them in the \
-                         next charter epoch"
+                    "a member may have at most {OWN_REVOCATIONS_MAX} unilateral revocations of \
+                     {OWN_REVOCATIONS_BYTES_MAX} bytes in total; draft the next epoch with `vatra charter new`, which \
+                     includes the earlier ones, and add this one with `vatra charter revoke`"
                 );
                 return Err(CharterError::Own { member: own.member, problem });
             }
             Insertion::Allowed => {}
         }
         own.verify(self.founding_hash(), member)?;
-        self.add_own(own);
+        own_revocation::add(&mut self.own, own);
         Ok(true)
     }
 
@@ -194,11 +232,6 @@ impl Charter {
         } else {
             own_revocation::check_insertion(&self.own, own)
         }
-    }
-
-    fn add_own(&mut self, own: OwnRevocation) {
-        self.revoked.add_own(&own);
-        own_revocation::add(&mut self.own, own);
     }
 
     /// Returns the unilateral revocations that no epoch includes yet.
@@ -254,7 +287,7 @@ impl Charter {
         }
         let mut hash = Sha256::new_with_prefix(self.hash());
         for own in &self.own {
-            hash.update(encoded(|e| own.encode(e)));
+            hash.update(own.hash);
         }
         for rekey in &self.rekeys {
             hash.update(encoded(|e| rekey.encode(e)));
@@ -286,7 +319,7 @@ impl Charter {
     pub fn admit(&self, certificate: &SignedCertificate) -> Result<MemberRole, AdmitError> {
         let claimed = certificate.certificate();
         let member = self.current().member(claimed.member).ok_or(AdmitError::UnknownMember(claimed.member))?;
-        certificate.verify(&member.root)?;
+        self.admit_in_term(certificate, self.term(claimed.member))?;
         if self.is_revoked(claimed.member, &claimed.key) {
             return Err(AdmitError::Revoked(claimed.key));
         }
@@ -295,8 +328,8 @@ impl Charter {
 
     /// Checks that a certificate was signed by a member of any epoch, and returns the role that applies to its logs.
     ///
-    /// This keeps the logs of former members, revoked nodes and members that became observers readable. For a revoked
-    /// node, the revocation determines where each log ends.
+    /// This keeps the logs of former members, revoked nodes and members that became observers readable. Cuts
+    /// determine where each log ends. A particular log must also pass [`Charter::admit_in_term`].
     ///
     /// # Errors
     /// Returns an [`AdmitError`] if no epoch lists the member, or if none of its root keys verifies the certificate.
@@ -326,24 +359,23 @@ impl Charter {
         if is_member { MemberRole::Member } else { MemberRole::Observer }
     }
 
-    /// Returns whether any node key is revoked.
+    /// Returns whether the charter contains any cut: of a node key, or of a member.
     #[must_use]
     pub fn has_revocations(&self) -> bool {
-        !self.revoked.is_empty()
+        !self.revoked.is_empty() || !self.own.is_empty() || self.terms.values().any(|terms| terms.len() > 1)
     }
 
-    /// Returns whether a node key is revoked, by an epoch or unilaterally by `member`. Revocation is permanent.
+    /// Returns whether a node key is revoked, by an epoch or unilaterally by `member`.
     #[must_use]
     pub fn is_revoked(&self, member: MemberCode, key: &NodeKey) -> bool {
-        self.revoked.is_revoked(member, key)
+        self.revocation_cuts(member, *key).next().is_some()
     }
 
-    /// Returns the end of a log of a revoked key: the earliest end in any applicable revocation.
-    ///
-    /// Returns `None` if the key is not revoked.
-    #[must_use]
-    pub fn log_end(&self, member: MemberCode, key: &NodeKey, log: &LogId) -> Option<LogEnd> {
-        self.revoked.log_end(member, key, log)
+    /// Returns the cuts of the revocations that apply to a member's key.
+    fn revocation_cuts(&self, member: MemberCode, key: NodeKey) -> impl Iterator<Item = &Cut> {
+        let first = self.own.partition_point(|own| (own.member, own.revocation.key) < (member, key));
+        let own = self.own[first..].iter().take_while(move |own| (own.member, own.revocation.key) == (member, key));
+        self.revoked.cuts(key, Some(member)).chain(own.map(|own| &own.revocation.cut))
     }
 
     /// Encodes the charter as CBOR: `[signed epoch bytes, .., own revocation, .., new sealing key, ..]`.
@@ -365,7 +397,7 @@ fn merged_by_scope(revocations: impl Iterator<Item = Revocation>) -> Vec<Revocat
     let mut all: Vec<Revocation> = Vec::new();
     for revocation in revocations {
         match all.binary_search_by_key(&revocation.scope(), Revocation::scope) {
-            Ok(existing) => all[existing].merge_earliest(&revocation),
+            Ok(existing) => all[existing].cut.intersect(&revocation.cut),
             Err(index) => all.insert(index, revocation),
         }
     }

@@ -271,7 +271,8 @@ macro_rules! number_id {
 }
 
 number_id!(
-    /// Random identifier of one incarnation: an uninterrupted history of a node's store.
+    /// Random identifier of one incarnation: an uninterrupted history of a node's store. It also
+    /// names a [term](Incarnation::term).
     Incarnation
 );
 number_id!(

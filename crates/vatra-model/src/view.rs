@@ -8,12 +8,14 @@ mod alert;
 mod contact;
 mod digest;
 mod part;
+mod standing;
 mod summary;
 
 pub use alert::{AlertView, ResponseView};
 pub use contact::ContactView;
 pub use digest::{Digest, ParseDigestError};
 pub use part::PartView;
+pub use standing::{EndReason, OwnerStatus};
 pub use summary::{ItemTag, SUMMARY_BYTES, Summary};
 
 use std::borrow::Cow;
@@ -171,7 +173,7 @@ impl View {
     }
 
     /// Returns the record's contribution to the federation digest: `SHA-256(record id || canonical bytes)`, or zero if
-    /// the record is sealed.
+    /// the record is sealed. The effects of [`View::apply_charter`] are not included.
     #[must_use]
     pub fn digest_item(&self) -> [u8; 32] {
         self.digest_item_of(&self.canonical_bytes())
@@ -180,7 +182,10 @@ impl View {
     /// Returns [`digest_item`](Self::digest_item) computed from existing canonical bytes.
     #[must_use]
     pub fn digest_item_of(&self, canonical: &[u8]) -> [u8; 32] {
-        if self.audience().is_some() { [0; 32] } else { Digest::item(self.id(), canonical) }
+        if self.audience().is_some() {
+            return [0; 32];
+        }
+        self.without_charter().map_or_else(|| Digest::item(self.id(), canonical), |view| view.digest_item())
     }
 
     /// Returns the compact summary that lists and filters use.

@@ -44,7 +44,7 @@ pub enum Message {
     Hello(Hello),
     /// Requests the charter epochs after `after`, the sender's current epoch.
     WantCharter { after: u64 },
-    /// A complete charter, as encoded by [`crate::charter::Charter::encode`].
+    /// A complete charter of at most [`CHARTER_PART_BYTES_MAX`], as encoded by [`crate::charter::Charter::encode`].
     Charter { bytes: Vec<u8> },
     /// The sender's frontier (version vector).
     Frontier(FrontierDigest),
@@ -109,8 +109,27 @@ pub enum Message {
         /// Encoded message of at most [`SITE_BYTES_MAX`] bytes.
         bytes: Vec<u8>,
     },
+    /// A part of a charter that is too large for [`Message::Charter`].
+    CharterPart(CharterPart),
+    /// Requests the part of the receiver's charter that starts at `offset`, in bytes.
+    WantCharterPart { offset: u64 },
 }
 
+/// A part of an encoded charter.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct CharterPart {
+    /// State hash of the charter, which tells the parts of different charters apart.
+    pub state: [u8; 32],
+    /// Offset of the part in bytes.
+    pub offset: u64,
+    /// Whether this part completes the charter.
+    pub is_last: bool,
+    /// At most [`CHARTER_PART_BYTES_MAX`] bytes.
+    pub bytes: Vec<u8>,
+}
+
+/// Maximum number of bytes of a charter in one message.
+pub const CHARTER_PART_BYTES_MAX: usize = 768 * 1024;
 /// Maximum length of the reason in [`Message::Rejected`], in bytes.
 pub const REJECT_REASON_BYTES_MAX: usize = 1024;
 /// Maximum size of the payload of [`Message::Site`], in bytes.

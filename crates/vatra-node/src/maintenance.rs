@@ -3,6 +3,7 @@
 
 mod backup;
 mod fsck;
+pub(crate) mod heads;
 mod rekey;
 pub mod revoked;
 mod stopped;
@@ -11,6 +12,7 @@ pub(crate) use self::backup::earlier_repair;
 pub use self::backup::{RepairOutcome, StoreOwner, back_up, back_up_snapshot, clone_store, rebuild, repair, restore};
 pub(crate) use self::fsck::has_non_entry_corruption;
 pub use self::fsck::{FsckOutcome, fsck};
+pub use self::heads::{StoredHead, stored_heads};
 pub use self::rekey::mark_own_logs_complete;
 pub use self::rekey::retire_key;
 pub use self::stopped::{StoppedStore, has_lost_store, inspect, not_admitted};

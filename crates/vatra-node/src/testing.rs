@@ -43,6 +43,7 @@ pub(crate) fn lab(lab: &Path, members: &[&str], first_port: u16, peers: PeerSour
         federation: "lab".into(),
         members: (0..codes.len()).map(member).collect(),
         revocations: Vec::new(),
+        cuts: Vec::new(),
         groups: Default::default(),
         retention: None,
     };

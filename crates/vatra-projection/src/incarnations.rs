@@ -33,6 +33,7 @@ pub fn describe_reason(reason: IncarnationReason) -> &'static str {
         IncarnationReason::StaleStore => REVEALED,
         IncarnationReason::Pruned => "logs of the previous incarnation were pruned",
         IncarnationReason::Unconfirmed => "no peer confirmed after startup that the store has this node's complete log",
+        IncarnationReason::Readmitted => "the charter has restored this node's right to write",
         IncarnationReason::Corrupt => "part of this node's log is corrupt and no peer could restore it",
     }
 }

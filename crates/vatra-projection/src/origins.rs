@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 
 use vatra_model::certificate::SignedCertificate;
-use vatra_model::charter::{Charter, LogEnd};
+use vatra_model::charter::{Charter, LogEnd, Writer};
 use vatra_model::erasure::{ChangeRef, ErasureLedger};
 use vatra_model::wire::LogDescriptor;
 use vatra_model::{AudienceId, LogId, MemberCode, NodeKey, RecordId, codec};
@@ -29,6 +29,12 @@ pub struct OriginInfo {
 }
 
 impl OriginInfo {
+    /// Returns the writer, which determines the cuts that apply to the log.
+    #[must_use]
+    pub fn writer(&self) -> Writer {
+        Writer { member: self.member, key: self.node, term: self.descriptor.incarnation.term() }
+    }
+
     /// Returns whether the log is sealed for an audience.
     #[must_use]
     pub fn is_sealed(&self) -> bool {
@@ -58,7 +64,7 @@ pub struct Origins {
     logs: RwLock<Arc<BTreeMap<LogId, Arc<OriginInfo>>>>,
     /// The sequence number at which each forked log forks.
     forks: RwLock<Arc<BTreeMap<LogId, u64>>>,
-    /// The current charter, if it revokes any key.
+    /// The current charter, if it contains any cut.
     revoking_charter: RwLock<Option<Arc<Charter>>>,
     /// Maps the storage ID of each sealed stray to the log that it belongs to.
     sealed_strays: RwLock<BTreeMap<LogId, LogId>>,
@@ -162,26 +168,31 @@ impl Origins {
         self.forks.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Applies the revocations of `charter`, which end the logs of the revoked keys.
+    /// Applies the cuts of `charter`.
     pub fn apply_charter(&self, charter: &Charter) {
-        if charter.has_revocations() {
+        if charter.has_revocations() || self.has_revocations() {
             *self.revoking_charter.write().unwrap_or_else(PoisonError::into_inner) = Some(Arc::new(charter.clone()));
         }
     }
 
-    /// Returns whether the charter revokes any key, and so may end a log.
+    /// Returns the charter if it has ever removed or demoted `member`, and so may affect the views of its records.
+    pub(crate) fn charter_if_left(&self, member: MemberCode) -> Option<Arc<Charter>> {
+        let charter = self.revoking_charter.read().unwrap_or_else(PoisonError::into_inner);
+        charter.as_ref().filter(|charter| charter.has_ever_left(member)).cloned()
+    }
+
+    /// Returns whether the charter contains any cut, and so may end a log.
     pub fn has_revocations(&self) -> bool {
         self.revoking_charter.read().unwrap_or_else(PoisonError::into_inner).is_some()
     }
 
-    /// Returns the point at which a revocation ends `log`, or `None` if its key is not revoked.
+    /// Returns the point at which a cut ends `log`, or `None` if no cut applies to it.
     pub fn end_of(&self, log: &LogId) -> Option<LogEnd> {
         let charter = self.revoking_charter.read().unwrap_or_else(PoisonError::into_inner).clone()?;
-        let writer = self.get(log)?;
-        charter.log_end(writer.member, &writer.node, log)
+        charter.log_end(self.get(log)?.writer(), log)
     }
 
-    /// Returns every log of a revoked key, with its end.
+    /// Returns every log that a cut applies to, with its end.
     pub fn revoked_logs(&self) -> Vec<(LogId, LogEnd)> {
         if !self.has_revocations() {
             return Vec::new();

@@ -6,6 +6,7 @@
 
 mod apply;
 mod backlog;
+mod departures;
 mod erasure;
 mod notices;
 mod parts;
@@ -32,6 +33,7 @@ use vatra_replica::Batch;
 use vatra_store::{Commit, EntryRow, MetaKey, ReadError, Reader};
 use vatra_stream::StoredEvent;
 
+use self::departures::DepartureScan;
 use self::erasure::{ErasureQueue, ErasureStep};
 use self::sealed_logs::{UnsealState, UnsealUpdate};
 use crate::Result;
@@ -111,6 +113,8 @@ pub struct ProjectedChunk {
     next_expiry: Option<Expiry>,
     /// The retraction work that remains once the commit is durable, if this chunk did any.
     retraction: Option<RetractionProgress>,
+    /// The scan for departure notices that remains once the commit is durable, if this chunk continued it.
+    departures: Option<Option<DepartureScan>>,
     unsealed: UnsealUpdate,
 }
 
@@ -176,8 +180,10 @@ pub struct Projector {
 /// Outstanding work that removes changes from the views.
 #[derive(Default)]
 struct RemovalWork {
-    /// Work caused by key revocations.
+    /// Work caused by cuts.
     retraction: RetractionProgress,
+    /// Work caused by the removal or demotion of a member.
+    departures: Option<DepartureScan>,
     /// Work caused by erasure statements and retention checkpoints.
     erasure: ErasureQueue,
 }
@@ -282,7 +288,7 @@ impl Projector {
         skipped: &BTreeSet<ChangeAddress>,
     ) -> Result<ProjectedChunk> {
         let snapshot = self.views.reader.snapshot()?;
-        let mut round = Round::new(snapshot, batch, from, me, next, &self.state, skipped);
+        let mut round = Round::new(self.views.clone(), snapshot, batch, from, me, next, &self.state, skipped);
         (round.now, round.watermark) = (now, self.expiry.watermark);
         self.views.origins.add(batch.logs.iter().map(|(log, row)| (log, row)));
         self.views.origins.set_forks(&batch.forks);
@@ -295,6 +301,11 @@ impl Projector {
         self.process_backlog(&mut round)?;
         if batch.entries.is_empty() {
             self.unseal_next(&mut round)?;
+            // Retractions come first, so that a void record is not also reported as ended.
+            let retraction = &self.removal_work.retraction;
+            if round.records.is_empty() && !retraction.has_work() && !retraction.awaits_charter {
+                self.emit_departure_notices(&mut round)?;
+            }
         }
         for entry in batch.entries[from..].iter().take(self.crash_marker.chunk_entries_max()) {
             if round.is_full() {
@@ -330,6 +341,9 @@ impl Projector {
         if let Some(remaining) = &projected.retraction {
             self.removal_work.retraction = remaining.clone();
         }
+        if let Some(remaining) = &projected.departures {
+            self.removal_work.departures.clone_from(remaining);
+        }
         if projected.commit.meta.iter().any(|(key, _)| *key == MetaKey::CHARTER) {
             self.removal_work.retraction.awaits_charter = false;
         }
@@ -352,7 +366,8 @@ impl Projector {
     pub fn has_work(&self) -> bool {
         !self.backlog.is_empty()
             || self.sealed_logs.has_work()
-            || (self.removal_work.retraction.has_work() && !self.removal_work.retraction.awaits_charter)
+            || ((self.removal_work.retraction.has_work() || self.removal_work.departures.is_some())
+                && !self.removal_work.retraction.awaits_charter)
     }
 
     fn project_entry(&mut self, round: &mut Round<'_>, checked: &Arc<CheckedEntry>) -> Result<()> {

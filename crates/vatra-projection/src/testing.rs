@@ -283,7 +283,7 @@ pub fn revoking_charter(writer: u8, last: Option<&CheckedEntry>) -> Charter {
         sealing: [writer; 32],
         addresses: vec![],
     };
-    let last_valid = last.map(|last| (log_of(writer), last.header().seq, last.hash())).into_iter().collect();
+    let last_valid: Vec<_> = last.map(|last| (log_of(writer), last.header().seq, last.hash())).into_iter().collect();
     let epoch = CharterEpoch {
         epoch: 1,
         previous: [0; 32],
@@ -293,8 +293,9 @@ pub fn revoking_charter(writer: u8, last: Option<&CheckedEntry>) -> Charter {
             name: String::new(),
             only_of: None,
             key: secret(writer).node_key(),
-            last_valid,
+            cut: last_valid.into_iter().collect(),
         }],
+        cuts: Vec::new(),
         groups: Default::default(),
         retention: None,
     };

@@ -3,6 +3,7 @@
 mod documents;
 mod items;
 mod source_states;
+mod standing;
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -124,7 +125,8 @@ impl Views {
 
     /// Returns the view of `record`, or `None` if the record is unknown or its create has not arrived.
     pub fn view(&self, snapshot: &Snapshot, record: RecordId) -> Result<Option<View>> {
-        self.read_view(snapshot, record).or_else(|error| {
+        let view = self.read_view(snapshot, record).map(|view| view.map(|view| self.with_charter(snapshot, view)));
+        view.or_else(|error| {
             // If the sealing key was removed, treat the record as unknown, as a relay does.
             for position in all_positions(snapshot, record)? {
                 if snapshot.stream_row(position)?.is_some_and(|row| is_masked(&self.origins.unmasked(row))) {

@@ -164,8 +164,8 @@ impl Identity {
     }
 
     /// Starts a new incarnation with new logs. The old logs remain, and their missing entries are fetched from peers.
-    pub(crate) fn begin_incarnation(&mut self) {
-        self.incarnation = Incarnation(self.rng.next_u64());
+    pub(crate) fn begin_incarnation(&mut self, term: u16) {
+        self.incarnation = Incarnation::in_term(self.rng.next_u64(), term);
         // Other nodes order incarnations by start time. Use the wall clock, because a restored store does not know of
         // later incarnations, but never go below the previous start.
         let after = WallMs(self.opened.0.saturating_add(1));

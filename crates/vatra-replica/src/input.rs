@@ -182,6 +182,8 @@ pub enum IncarnationReason {
     Pruned,
     /// An entry of this node's log is corrupt, and no peer has a copy.
     Corrupt,
+    /// A cut ended this node's log, and the charter has since restored the node's right to write.
+    Readmitted,
 }
 
 /// The state changes of one flush, which must be written atomically.

@@ -62,6 +62,7 @@
 //!     federation: "example".into(),
 //!     members: vec![member],
 //!     revocations: vec![],
+//!     cuts: Vec::new(),
 //!     groups: Default::default(),
 //!     retention: None,
 //! })

@@ -1,6 +1,7 @@
 //! Per-peer state: reported heights, in-flight requests and queued outgoing messages.
 
 mod cache;
+mod charter_transfer;
 mod frontiers;
 mod heights;
 mod outgoing;
@@ -51,6 +52,7 @@ pub(crate) struct Peer {
     pending_hello: Option<Box<Hello>>,
     /// The state hash of the last charter sent to the peer, and the number of mismatches seen since.
     charter_sent: Option<([u8; 32], u32)>,
+    partial_charter: charter_transfer::PartialCharter,
     /// The frontier hash from the peer's last `Resume`, kept until we send it the next frontier.
     resume_from: Option<[u8; 32]>,
 }
@@ -68,6 +70,7 @@ impl Peer {
             stranded_progress: BTreeMap::new(),
             pending_hello: None,
             charter_sent: None,
+            partial_charter: Default::default(),
             resume_from: None,
         }
     }

@@ -110,6 +110,7 @@ impl Replica {
                 restored => replica.skipped_logs.extend(restored.err()),
             }
         }
+        replica.leave_ended_term(&mut Vec::new());
         let has_written = replica.next_seq().0 > 0;
         let has_others = replica.trust.nodes().any(|certificate| certificate.key != me);
         // A backup may also predate our first entry. Only an incarnation that starts with this boot needs no
@@ -170,7 +171,7 @@ impl Replica {
             Input::PersistFailed { batch, logs } => self.handle_persist_failed(now, batch, logs, effects),
             Input::Shed { peer } => self.announce_everything(now, peer),
             Input::Charter { bytes } => {
-                self.handle_charter(None, &bytes, effects);
+                self.handle_charter(now, None, &bytes, effects);
                 self.retry_pending_hellos(now, None, effects);
             }
             Input::Fork { log, fork } => {
@@ -253,6 +254,12 @@ impl Replica {
     #[must_use]
     pub fn trust(&self) -> &Trust {
         &self.trust
+    }
+
+    /// Returns this node's certificate.
+    #[must_use]
+    pub fn certificate(&self) -> &SignedCertificate {
+        &self.identity.certificate
     }
 
     /// Returns the descriptor needed to verify the entries of `log`, if the log is known.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use vatra_model::certificate::{NodeCertificate, SignedCertificate};
-use vatra_model::charter::{AdmitError, Charter, MemberRole};
+use vatra_model::charter::{AdmitError, Charter, MemberRole, Writer};
 use vatra_model::wire::{Beacon, LogDescriptor, SignedBeacon, SignedPulse};
 use vatra_model::{AudienceId, ForkProof, InjectedScheme, LogId, MemberCode, NodeKey, Public, Realm, VerifyError};
 
@@ -53,6 +53,14 @@ pub struct CheckedLog {
     pub role: MemberRole,
     /// The origin's public key, which verifies the entries.
     pub public: Public,
+}
+
+impl CheckedLog {
+    /// Returns the writer, which determines the cuts that apply to the log.
+    #[must_use]
+    pub fn writer(&self) -> Writer {
+        Writer::new(&self.certificate, self.descriptor.incarnation)
+    }
 }
 
 /// A beacon whose signature has been verified against an admitted node's key.
@@ -228,16 +236,19 @@ impl Trust {
     ///
     /// # Errors
     ///
-    /// Returns [`Reject`] if the certificate is invalid, or if the log belongs to an exercise but is not sealed.
+    /// Returns [`Reject`] if the certificate is invalid in the log's term, or if the log belongs to an exercise but is not sealed.
     pub fn check_log(&self, descriptor: LogDescriptor) -> Result<CheckedLog, Reject> {
         let signed = SignedCertificate::decode(&descriptor.certificate).map_err(AdmitError::Certificate)?;
         let certificate = signed.certificate().clone();
-        let (role, public) = match self.nodes.get(&certificate.key) {
-            Some(known) if known.signed == signed => (self.charter.log_role(certificate.member), known.public.clone()),
+        let (role, term) = (self.charter.log_role(certificate.member), descriptor.incarnation.term());
+        let public = match self.nodes.get(&certificate.key) {
+            Some(known) if known.signed == signed && term == self.charter.term(certificate.member) => {
+                known.public.clone()
+            }
             _ => {
-                let role = self.charter.admit_log(&signed)?;
+                self.charter.admit_in_term(&signed, term)?;
                 let malformed = |e: VerifyError| Reject::Malformed { what: "node key", detail: e.to_string() };
-                (role, self.public(&certificate.key).map_err(malformed)?)
+                self.public(&certificate.key).map_err(malformed)?
             }
         };
         let id = certificate.described_log(&descriptor);

@@ -294,7 +294,7 @@ impl Replica {
 
     /// Starts a new incarnation, and stages it for the next batch.
     pub(crate) fn begin_incarnation(&mut self, reason: IncarnationReason, effects: &mut Vec<Effect>) {
-        self.identity.begin_incarnation();
+        self.identity.begin_incarnation(self.trust.charter().term(self.identity.member()));
         self.writes.incarnation = Some(reason);
         effects.push(Effect::Event(Event::NewIncarnation { incarnation: self.identity.incarnation(), reason }));
     }

@@ -120,6 +120,9 @@ fn compose(message: &Message) -> (String, String) {
     let mut text = vec![format!("{summary}: {title}")];
     let is_open = matches!(field("tlp"), "clear" | "green") && message.event["data"].get("audience").is_none();
     let subject = if is_open { text[0].clone() } else { summary };
+    if message.field("end_reason") == Some("member_removed") {
+        text.push(format!("This record ended because {} was removed from the federation.", field("owner")));
+    }
     text.extend(message.field("body").map(str::to_owned));
     text.extend(message.field("instruction").map(|instruction| format!("Recommended action: {instruction}")));
     text.push(format!(

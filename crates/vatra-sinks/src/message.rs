@@ -8,8 +8,8 @@ use vatra_model::RecordId;
 use vatra_stream::EncodedEvent;
 
 /// Fields that remain when a record is not sent in full. They are enough to fetch the record and to assess its urgency.
-const THIN_FIELDS: [&str; 10] =
-    ["record", "exercise", "id", "code", "serial", "owner", "tlp", "severity", "status", "modified_at"];
+const THIN_FIELDS: [&str; 11] =
+    ["record", "exercise", "id", "code", "serial", "owner", "tlp", "severity", "status", "end_reason", "modified_at"];
 
 pub(crate) struct Message {
     pub(crate) record: RecordId,

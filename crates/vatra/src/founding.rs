@@ -6,6 +6,7 @@
 pub(crate) mod charter_changes;
 mod charter_draft;
 mod charter_file;
+mod charter_heads;
 mod lab;
 mod member;
 pub(crate) mod passphrase;

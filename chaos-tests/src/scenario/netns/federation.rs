@@ -88,10 +88,10 @@ impl Federation {
     /// The subject does not sign the epoch.
     fn next_epoch(&self, run: &Run, subject: &Machine, change: &str) -> anyhow::Result<()> {
         let signers = lock(&self.signers);
-        self.vatra("charter new --from charter --out draft")?;
+        let witness = witness(run, subject)?;
+        self.vatra(&format!("charter new --from charter --dir nodes/{} --out draft", witness.name))?;
         self.vatra(change)?;
         self.sign(&Vec::from_iter(signers.iter().copied().filter(|node| *node != subject.index)))?;
-        let witness = witness(run, subject)?;
         self.install_charter(&witness.dir)?;
         self.vatra(&format!("node reload --dir nodes/{}", witness.name))
     }

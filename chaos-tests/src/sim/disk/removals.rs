@@ -60,7 +60,7 @@ impl Image {
     /// Returns the pruned ranges of the member that owns `log`, if any of them concerns that log.
     fn pruned_of(&self, log: &LogId) -> Option<&Pruned> {
         // A node that never stored a pruned log does not know its member.
-        let owner = self.origins.get(log).map(|(member, _)| *member);
+        let owner = self.origins.get(log).map(|writer| writer.member);
         let mut candidates = self.removals.ledger.iter().filter(|(member, _)| owner.is_none_or(|own| own == *member));
         candidates.find_map(|(_, dropped)| dropped.pruned.next_touched(*log, 0).map(|_| &dropped.pruned))
     }
@@ -77,9 +77,9 @@ impl Image {
     /// Marks the changes of a stored entry that the ledger hides.
     pub(super) fn mark_hidden(&mut self, entry: &CheckedEntry) {
         let (log, seq) = (entry.header().log, entry.header().seq);
-        let Some((member, _)) = self.origins.get(&log) else { return };
+        let Some(writer) = self.origins.get(&log) else { return };
         let Removals { ledger, hidden, touched } = &mut self.removals;
-        let dropped = ledger.for_member(*member);
+        let dropped = ledger.for_member(writer.member);
         if !dropped.touches(log, seq) {
             return;
         }

@@ -377,7 +377,8 @@ impl World {
 pub(crate) fn kind(message: &Message) -> &'static str {
     match message {
         Message::Hello(_) => "hello",
-        Message::WantCharter { .. } => "want charter",
+        Message::CharterPart(_) => "charter part",
+        Message::WantCharter { .. } | Message::WantCharterPart { .. } => "want charter",
         Message::Charter { .. } => "charter",
         Message::Frontier(_) => "frontier",
         Message::Beacon(_) => "beacon",

@@ -4,8 +4,9 @@
 //! An operation that ends a right to write takes its cut from the disk of the node `via`, as an operator does with that
 //! node's directory, and installs the new charter there. The charter replicates from that node.
 
-use vatra_model::charter::{CharterEpoch, Retention, Revocation};
-use vatra_model::{EntryHash, LogId, NodeKey, Seq};
+use vatra_model::charter::{CharterEpoch, Cut, MemberCut, Retention, Revocation};
+use vatra_model::erasure::Statement;
+use vatra_model::{EntryHash, LogId, MemberCode, NodeKey, Seq};
 use vatra_node::core::CoreInput;
 use vatra_replica::Input;
 
@@ -54,7 +55,7 @@ impl World {
         {
             last_valid.insert(log, (log, Seq(seq), hash));
         }
-        self.federation.revoke_key_of(member, key, last_valid.into_values().collect());
+        self.federation.revoke_key_of(member, key, self.with_statements(node, last_valid.into_values()));
         self.replace_node_key(node);
         self.start(node);
         self.tally.count_fault("rotated_keys");
@@ -67,12 +68,12 @@ impl World {
     /// With an odd seed, the node's own member revokes the key without a new epoch.
     pub fn revoke_key(&mut self, node: usize, via: usize) {
         let (member, key) = (self.nodes[node].site.member, self.nodes[node].key());
-        let last_valid = self.heads_of(key, via);
+        let cut = self.cut_of(via, |_, origin| origin == key);
         if self.setup.seed % 2 == 1 {
-            self.federation.revoke_key_of(member, key, last_valid);
+            self.federation.revoke_key_of(member, key, cut);
         } else {
             self.federation.next_epoch(|epoch| {
-                epoch.revocations.push(Revocation { name: String::new(), only_of: None, key, last_valid });
+                epoch.revocations.push(Revocation { name: String::new(), only_of: None, key, cut });
                 epoch.revocations.sort_by_key(|revocation| revocation.key);
             });
         }
@@ -80,10 +81,17 @@ impl World {
     }
 
     /// Replaces the root key of the member of `node`, and gives its honest nodes new keys under the new root key.
+    /// Their old keys remain trusted, and the member's other logs are cut.
     pub fn replace_root(&mut self, node: usize, via: usize) {
         let member = self.nodes[node].site.member;
+        let honest = self.nodes_of_member(node).into_iter().filter(|sibling| self.is_honest(*sibling));
+        let mut trusted = Vec::from_iter(honest.map(|sibling| self.nodes[sibling].site.certificate.clone()));
+        trusted.retain(|certificate| self.federation.charter().admit(certificate).is_ok());
+        let is_trusted = |key| trusted.iter().any(|certificate| certificate.certificate().key == key);
+        let cut = self.cut_of(via, |owner, key| owner == member && !is_trusted(key));
         let root = self.federation.new_root(member);
         self.federation.next_epoch(|epoch| {
+            epoch.cuts = vec![MemberCut { member, trusted, cut }];
             epoch.members.iter_mut().filter(|listed| listed.code == member).for_each(|listed| listed.root = root);
         });
         self.tally.count_fault("replaced_roots");
@@ -103,7 +111,11 @@ impl World {
     /// Removes the member of `node` from the charter. Its honest nodes stop for good; Byzantine nodes keep running.
     pub fn remove_member(&mut self, node: usize, via: usize) {
         let member = self.nodes[node].site.member;
-        self.federation.next_epoch(|epoch| epoch.members.retain(|listed| listed.code != member));
+        let cut = self.cut_of(via, |owner, _| owner == member);
+        self.federation.next_epoch(|epoch| {
+            epoch.members.retain(|listed| listed.code != member);
+            epoch.cuts = vec![MemberCut { member, trusted: Vec::new(), cut }];
+        });
         self.expel(&self.nodes_of_member(node), via);
     }
 
@@ -118,12 +130,25 @@ impl World {
         self.drop_unrecoverable();
     }
 
-    /// Returns the last contiguous entry that `via` stores of each log of `key`.
-    fn heads_of(&self, key: NodeKey, via: usize) -> Vec<(LogId, Seq, EntryHash)> {
+    /// Returns a cut after the last contiguous entry that `via` stores of each log whose origin is selected.
+    fn cut_of(&self, via: usize, is_selected: impl Fn(MemberCode, NodeKey) -> bool) -> Cut {
         let disk = self.nodes[via].disk.durable();
-        let logs = disk.logs.keys().filter(|log| disk.origin(log).is_some_and(|(_, origin)| origin == key));
+        let logs =
+            disk.logs.keys().filter(|log| disk.origin(log).is_some_and(|(member, key)| is_selected(member, key)));
         let heads = logs.map(|log| (*log, disk.trunk(log))).filter(|(_, head)| head.height > 0);
-        heads.map(|(log, head)| (log, Seq(head.height - 1), head.head)).collect()
+        self.with_statements(via, heads.map(|(log, head)| (log, Seq(head.height - 1), head.head)))
+    }
+
+    /// Returns a cut that keeps the logs up to `ends`, and all statements that `via` stores in them.
+    fn with_statements(&self, via: usize, ends: impl Iterator<Item = (LogId, Seq, EntryHash)>) -> Cut {
+        let (mut cut, disk) = (Cut::from_iter(ends), self.nodes[via].disk.durable());
+        for (log, seq, hash) in disk.entry_keys() {
+            let is_kept = cut.logs.get(&log).is_some_and(|(last, _)| seq <= last.0);
+            let Some(entry) = disk.entry(log, seq, hash).filter(|_| is_kept) else { continue };
+            let statements = entry.changes().filter(|(_, _, bytes)| bytes.and_then(Statement::decode).is_some());
+            cut.statements.extend(statements.map(|(id, ..)| id));
+        }
+        cut
     }
 
     /// Returns all nodes of the member of `node`, including that node.

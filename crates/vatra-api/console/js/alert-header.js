@@ -21,6 +21,9 @@ function warnings(alert) {
       ? h('a', { class: 'button', href: `#/alert/${newer.id}` }, t('alert.viewNewer'))
       : tag(t('alert.newerUnavailable'))),
     outdated && tag(t('alert.severityRaised', { severity: label('severity', answered?.severity) }), 'warn'),
+    alert.end_reason && tag(t('alert.endedByRemoval', { member: alert.owner })),
+    alert.owner_status === 'removed' && tag(t('alert.ownerRemoved', { member: alert.owner }), 'warn'),
+    alert.owner_status === 'observer' && tag(t('alert.ownerObserver', { member: alert.owner }), 'warn'),
     alert.forked && tag(t('alert.forked'), 'warn'),
     alert.newer_than_node && tag(t('alert.newerFormat')),
     alert.cancel_disputed && tag(t('alert.statusConflict'), 'warn'),

@@ -47,6 +47,7 @@ function tags(alert, isForeign) {
     claim && h('b', { class: 'tag' }, t('tag.assigned', { name: claim.by })),
     requesters.length > 0 && h('b', { class: 'tag' }, t('tag.assistanceRequested', { members: formatList(requesters) })),
     conflicts.length > 0 && h('b', { class: 'tag warn' }, t('tag.conflicts', { fields: conflicts.join(', ') })),
+    alert.owner_status && h('b', { class: 'tag warn' }, t('tag.formerMember')),
     alert.cancel_disputed && h('b', { class: 'tag warn' }, t('tag.statusConflict')),
     alert.responses[ownMember()]?.outdated && h('b', { class: 'tag warn' }, t('tag.severityRaised')),
     !['green', 'clear'].includes(alert.tlp) && h('b', { class: 'tag' }, tlpText(alert.tlp)),

@@ -252,9 +252,16 @@ impl OperationSpec {
             }
             Operation::ListLogs => {
                 self.parameter("query", "node", "Return only the logs of this node", schemas.request::<NodeKey>());
-                self.parameter("query", "log", "Return only this log. Requires `seq`", schemas.request::<LogId>());
+                self.parameter(
+                    "query",
+                    "log",
+                    "Return only this log. Requires `seq` or `from`",
+                    schemas.request::<LogId>(),
+                );
                 let seq = "Return the entry with this sequence number instead of the last one. Requires `log`";
                 self.parameter("query", "seq", seq, whole_number());
+                let from = "Count the changes in the entries of `log` from this sequence number";
+                self.parameter("query", "from", from, whole_number());
                 self.ok_json::<Logs>(schemas);
             }
             Operation::CutLinks => {

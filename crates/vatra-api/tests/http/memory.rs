@@ -15,7 +15,7 @@ use vatra_model::draft::{AlertDraft, AlertPatch, ContactPatch, ResponseDraft};
 use vatra_model::schema::alert_elements::Indicator;
 use vatra_model::schema::enums::Tlp;
 use vatra_model::view::{View, with_field};
-use vatra_model::{ChangeId, EntryHash, Incarnation, LogId, MemberCode, NodeKey, Position, RecordId, Seq, WallMs};
+use vatra_model::{ChangeId, LogId, MemberCode, NodeKey, Position, RecordId, Seq, WallMs};
 use vatra_store::ReadError;
 use vatra_stream::{EventBatch, EventSource, EventType, Origin, StoreId, StoredEvent};
 
@@ -505,17 +505,7 @@ impl Service for Node {
         if query.entry.is_some_and(|(requested, seq)| requested != log || seq > Seq(1)) {
             return Err(ServiceError::new(ServiceErrorKind::NotFound, "entry not found").with_field("seq"));
         }
-        let head = LogHead {
-            log,
-            node: origin().node,
-            name: "kyiv-1".to_owned(),
-            member: member("UA"),
-            certificate: String::new(),
-            incarnation: Incarnation(255),
-            entries: 2,
-            last: Some(LogEntry { seq, hash: EntryHash([6; 32]) }),
-            ended: None,
-        };
+        let head = desk::log_head(log, seq);
         Ok([head].into_iter().filter(|head| query.node.is_none_or(|node| node == head.node)).collect())
     }
 

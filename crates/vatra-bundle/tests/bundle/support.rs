@@ -58,6 +58,7 @@ fn epoch(number: u64, previous: [u8; 32], members: u8) -> CharterEpoch {
         federation: "test".into(),
         members,
         revocations: vec![],
+        cuts: Vec::new(),
         groups: Default::default(),
         retention: None,
     }

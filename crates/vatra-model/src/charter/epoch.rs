@@ -7,12 +7,12 @@ use minicbor::{Decoder, Encoder};
 use sha2::{Digest, Sha256};
 
 use super::{
-    CHARTER_NAME_BYTES_MAX, CharterError, GROUP_NAME_BYTES_MAX, GROUPS_MAX, MEMBER_ADDRESSES_MAX, REVOCATION_LOGS_MAX,
-    REVOCATIONS_MAX,
+    CHARTER_BYTES_MAX, CHARTER_NAME_BYTES_MAX, CharterError, Cut, GROUP_NAME_BYTES_MAX, GROUPS_MAX,
+    MEMBER_ADDRESSES_MAX, MemberCut, TRUSTED_NODES_MAX,
 };
 use crate::audience::Audience;
 use crate::cbor;
-use crate::ids::{EntryHash, LogId, MemberCode, NodeKey, RootKey, Seq};
+use crate::ids::{MemberCode, NodeKey, RootKey};
 use crate::keys::{LABEL_CHARTER, Public, Secret, SignatureBytes};
 use crate::limits::MEMBERS_MAX;
 
@@ -54,7 +54,7 @@ pub struct CharterMember {
     pub addresses: Vec<String>,
 }
 
-/// Revocation of a node key. Entries after the listed ones are no longer trusted.
+/// Revocation of a node key. Entries outside its cut are no longer trusted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Revocation {
     /// The revoked key.
@@ -65,8 +65,8 @@ pub struct Revocation {
     ///
     /// A unilateral revocation is limited to its author's logs, because other members may have certified the same key.
     pub only_of: Option<MemberCode>,
-    /// Last valid entry of each log of the key. Logs that are not listed have no valid entries.
-    pub last_valid: Vec<(LogId, Seq, EntryHash)>,
+    /// The entries and statements of the key that remain valid.
+    pub cut: Cut,
 }
 
 /// The content of one charter epoch.
@@ -82,6 +82,8 @@ pub struct CharterEpoch {
     pub members: Vec<CharterMember>,
     /// Node keys that this epoch revokes, sorted by key and member. Revocations from earlier epochs remain in force.
     pub revocations: Vec<Revocation>,
+    /// One cut for each of the [members to cut](Self::members_to_cut), sorted by code. Earlier cuts remain in force.
+    pub cuts: Vec<MemberCut>,
     /// Named sets of members, which an audience can refer to as `@name`.
     pub groups: BTreeMap<String, Audience>,
     /// Retention policy. If `None`, alerts are never pruned.
@@ -103,6 +105,8 @@ pub struct Retention {
 pub struct SignedEpoch {
     pub(super) epoch: CharterEpoch,
     pub(super) body: Vec<u8>,
+    /// SHA-256 hash of `body`, which may be large.
+    hash: [u8; 32],
     /// Signatures by root key, so that each root is counted once.
     pub(super) signatures: BTreeMap<RootKey, SignatureBytes>,
 }
@@ -150,8 +154,11 @@ impl CharterEpoch {
         if self.full_members().next().is_none() {
             return rule("the epoch must have at least one full member".into());
         }
-        if self.revocations.len() > REVOCATIONS_MAX || !self.revocations.is_sorted_by(|a, b| a.scope() < b.scope()) {
-            return rule(format!("an epoch may have at most {REVOCATIONS_MAX} revocations, sorted by key and member"));
+        if !self.revocations.is_sorted_by(|a, b| a.scope() < b.scope()) {
+            return rule("revocations must be sorted by key and member, and free of duplicates".into());
+        }
+        if let Some(cut) = self.cuts.iter().find(|cut| cut.trusted.len() > TRUSTED_NODES_MAX) {
+            return rule(format!("at most {TRUSTED_NODES_MAX} nodes of {} can remain trusted", cut.member));
         }
         self.check_groups().or_else(rule)?;
         if let Some(Retention { seconds, waived }) = &self.retention
@@ -216,8 +223,9 @@ impl CharterEpoch {
                     e.str(address)?;
                 }
             }
-            e.array(self.revocations.len() as u64)?;
+            e.array((self.revocations.len() + self.cuts.len()) as u64)?;
             self.revocations.iter().try_for_each(|revocation| revocation.encode(&mut e))?;
+            self.cuts.iter().try_for_each(|cut| cut.encode(&mut e))?;
             if has_groups {
                 e.array(self.groups.len() as u64)?;
             }
@@ -249,9 +257,13 @@ impl CharterEpoch {
         for _ in 0..cbor::array(&mut d, "members", MEMBERS_MAX)? {
             members.push(decode_member(&mut d)?);
         }
-        let mut revocations = Vec::new();
-        for _ in 0..cbor::array(&mut d, "revocations", REVOCATIONS_MAX)? {
-            revocations.push(Revocation::decode(&mut d)?);
+        let (mut revocations, mut cuts) = (Vec::new(), Vec::new());
+        for _ in 0..cbor::array(&mut d, "revocations", CHARTER_BYTES_MAX)? {
+            if cuts.is_empty() && !MemberCut::is_next(&d) {
+                revocations.push(Revocation::decode(&mut d)?);
+            } else {
+                cuts.push(MemberCut::decode(&mut d)?);
+            }
         }
         let groups = match items {
             5 => BTreeMap::new(),
@@ -262,7 +274,7 @@ impl CharterEpoch {
         if d.position() != bytes.len() {
             return Err(CharterError::Malformed { what: "trailing bytes" });
         }
-        let epoch = CharterEpoch { epoch, previous, federation, members, revocations, groups, retention };
+        let epoch = CharterEpoch { epoch, previous, federation, members, revocations, cuts, groups, retention };
         epoch.check()?;
         Ok(epoch)
     }
@@ -317,11 +329,8 @@ fn decode_member(d: &mut Decoder<'_>) -> Result<CharterMember, CharterError> {
 }
 
 impl Revocation {
-    /// Checks the size limits and returns a description of the first violation.
+    /// Checks the name, and returns a description of the violation.
     pub(super) fn check(&self) -> Result<(), String> {
-        if self.last_valid.len() > REVOCATION_LOGS_MAX {
-            return Err(format!("a revocation may list at most {REVOCATION_LOGS_MAX} logs"));
-        }
         if self.name.len() > CHARTER_NAME_BYTES_MAX || self.name.chars().any(char::is_control) {
             return Err(format!(
                 "the name of a revoked node must be at most {CHARTER_NAME_BYTES_MAX} bytes of printable text"
@@ -336,16 +345,11 @@ impl Revocation {
         (self.key, self.only_of)
     }
 
-    /// Encodes `[key, [[log, seq, hash], ..], name, member]`, omitting the last two items from the end if they are
-    /// absent.
+    /// Encodes `[key, cut, name, member]`, omitting the last two items from the end if they are absent.
     pub(super) fn encode<W: Write>(&self, e: &mut Encoder<W>) -> Result<(), minicbor::encode::Error<W::Error>> {
         let has_name = !self.name.is_empty() || self.only_of.is_some();
-        e.array(2 + u64::from(has_name) + u64::from(self.only_of.is_some()))?
-            .bytes(&self.key.0)?
-            .array(self.last_valid.len() as u64)?;
-        for (log, seq, hash) in &self.last_valid {
-            e.array(3)?.bytes(&log.0)?.u64(seq.0)?.bytes(&hash.0)?;
-        }
+        e.array(2 + u64::from(has_name) + u64::from(self.only_of.is_some()))?.bytes(&self.key.0)?;
+        self.cut.encode(e)?;
         if has_name {
             e.str(&self.name)?;
         }
@@ -358,15 +362,7 @@ impl Revocation {
     pub(super) fn decode(d: &mut Decoder<'_>) -> Result<Revocation, CharterError> {
         let fields = cbor::array(d, "revocation", 4)?;
         let key = NodeKey(cbor::fixed(d, "revoked key")?);
-        let mut last_valid = Vec::new();
-        for _ in 0..cbor::array(d, "revoked logs", REVOCATION_LOGS_MAX)? {
-            expect_array(d, "revoked log", 3)?;
-            last_valid.push((
-                LogId(cbor::fixed(d, "revoked log")?),
-                Seq(cbor::unsigned(d, "last valid seq")?),
-                EntryHash(cbor::fixed(d, "last valid hash")?),
-            ));
-        }
+        let cut = Cut::decode(d)?;
         if fields < 2 {
             return Err(CharterError::Malformed { what: "revocation" });
         }
@@ -378,7 +374,7 @@ impl Revocation {
             return Err(CharterError::Malformed { what: "revoked node's name" });
         }
         let only_of = if fields == 4 { Some(decode_code(d)?) } else { None };
-        Ok(Revocation { key, name, only_of, last_valid })
+        Ok(Revocation { key, name, only_of, cut })
     }
 }
 
@@ -390,7 +386,7 @@ impl SignedEpoch {
     pub fn draft(epoch: CharterEpoch) -> Result<SignedEpoch, CharterError> {
         epoch.check()?;
         let body = epoch.encode();
-        Ok(SignedEpoch { epoch, body, signatures: BTreeMap::new() })
+        Ok(SignedEpoch { epoch, hash: Sha256::digest(&body).into(), body, signatures: BTreeMap::new() })
     }
 
     /// Returns the content of the epoch.
@@ -407,7 +403,7 @@ impl SignedEpoch {
     /// Returns the SHA-256 hash of the signed body.
     #[must_use]
     pub fn hash(&self) -> [u8; 32] {
-        Sha256::digest(&self.body).into()
+        self.hash
     }
 
     /// Returns the hash of an encoded epoch without decoding its body or signatures.
@@ -480,6 +476,6 @@ impl SignedEpoch {
         if d.position() != bytes.len() {
             return Err(CharterError::Malformed { what: "trailing bytes" });
         }
-        Ok(SignedEpoch { epoch: CharterEpoch::decode(&body)?, body, signatures })
+        Ok(SignedEpoch { epoch: CharterEpoch::decode(&body)?, hash: Sha256::digest(&body).into(), body, signatures })
     }
 }

@@ -1,6 +1,6 @@
 //! Decoding of untrusted charters from files, bundles and peers, and merging of two copies of a charter.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use minicbor::Decoder;
 use minicbor::data::Type;
@@ -52,22 +52,7 @@ impl Charter {
         let mut charter = Charter::from_first_epoch(SignedEpoch::decode(first)?)?;
         epochs.try_for_each(|next| charter.extend(SignedEpoch::decode(next)?))?;
         parts.rekeys.into_iter().try_for_each(|rekey| charter.add_rekey(rekey))?;
-        for own in parts.own {
-            // An accepted revocation stays valid after a later epoch replaces the member's root key, so try every
-            // epoch.
-            let listings = charter.epochs.iter().rev().filter_map(|epoch| epoch.epoch.member(own.member));
-            let mut verified = listings.map(|member| own.verify(charter.founding_hash(), member));
-            let problem = "the member is not in the charter".to_owned();
-            let first = verified.next().unwrap_or(Err(CharterError::Own { member: own.member, problem }));
-            first.or_else(|error| if verified.any(|result| result.is_ok()) { Ok(()) } else { Err(error) })?;
-            match charter.insertion_for(&own) {
-                Insertion::Allowed => charter.add_own(own),
-                Insertion::Redundant => {}
-                Insertion::Full => {
-                    return Err(CharterError::Malformed { what: "too many unilateral revocations by one member" });
-                }
-            }
-        }
+        parts.own.into_iter().try_for_each(|own| charter.revoke(own).map(drop))?;
         Ok(charter)
     }
 
@@ -103,9 +88,10 @@ impl Charter {
                 *failed += 1;
             }
         }
+        let their_own: BTreeSet<[u8; 32]> = theirs.own.iter().map(|own| own.hash).collect();
         let peer_is_behind = charter.rekeys.iter().any(|rekey| !theirs.rekeys.contains(rekey))
             || theirs.epochs.len() < charter.epochs.len()
-            || charter.own.iter().any(|own| !theirs.own.contains(own));
+            || charter.own.iter().any(|own| !their_own.contains(&own.hash));
         let charter = Some(charter).filter(|charter| charter.state_hash() != self.state_hash());
         Ok(MergeOutcome { charter, peer_is_behind, diverged })
     }
@@ -139,17 +125,20 @@ impl Charter {
                 return Ok((self.clone(), differing));
             }
             charter.keep_valid_rekeys(self.rekeys.clone());
+            for own in &self.own {
+                // Revocations by a root key that the other branch has replaced lapse.
+                let _lapsed = charter.revoke(own.clone());
+            }
         }
         Ok((charter, None))
     }
 
-    /// Returns the charter without its newest epoch.
+    /// Returns the charter's epochs without the newest one.
     fn without_newest(&self) -> Result<Charter, CharterError> {
         let mut epochs = self.epochs[..self.epochs.len() - 1].iter().cloned();
         let mut charter =
             Charter::from_first_epoch(epochs.next().ok_or(CharterError::Malformed { what: "no epoch" })?)?;
         epochs.try_for_each(|epoch| charter.extend(epoch))?;
-        self.own.iter().for_each(|own| charter.add_own(own.clone()));
         Ok(charter)
     }
 

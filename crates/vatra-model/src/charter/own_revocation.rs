@@ -2,33 +2,44 @@
 //!
 //! These revocations are replicated with the charter and verified against the member's root key in the current epoch.
 //! All known revocations apply together, so their arrival order does not matter. The next epoch incorporates them.
+//! Until then, they lapse if the member's root key is replaced or the member is removed.
 
 use std::cmp::Ordering;
 
 use minicbor::encode::Write;
 use minicbor::{Decoder, Encoder};
+use sha2::{Digest, Sha256};
 
 use super::epoch::{CharterMember, Revocation, decode_code, expect_array};
-use super::{CharterError, OWN_REVOCATIONS_MAX};
+use super::{CharterError, OWN_REVOCATIONS_BYTES_MAX, OWN_REVOCATIONS_MAX, encoded};
 use crate::cbor;
 use crate::ids::MemberCode;
 use crate::keys::{LABEL_REVOCATION, Public, Secret, SignatureBytes};
 
-/// A member's signed revocation of one of its own node keys. Entries after the listed ones are no longer trusted.
+/// A member's signed revocation of one of its own node keys. Entries outside its cut are no longer trusted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OwnRevocation {
     /// The revoking member. If other members have certified the same key, their logs are unaffected.
     pub member: MemberCode,
-    /// The revoked key and the last valid entry of each of its logs.
+    /// The revoked key and its cut.
     pub revocation: Revocation,
     signature: SignatureBytes,
+    /// SHA-256 hash of the encoding, which may be large.
+    pub(super) hash: [u8; 32],
+    encoded_bytes: usize,
 }
 
 impl OwnRevocation {
+    fn new(member: MemberCode, revocation: Revocation, signature: SignatureBytes) -> OwnRevocation {
+        let own = OwnRevocation { member, revocation, signature, hash: [0; 32], encoded_bytes: 0 };
+        let bytes = encoded(|e| own.encode(e));
+        OwnRevocation { hash: Sha256::digest(&bytes).into(), encoded_bytes: bytes.len(), ..own }
+    }
+
     /// Signs a revocation for the federation with the founding hash `founding`.
     ///
     /// # Errors
-    /// Returns [`CharterError::Own`] if the revocation lists too many logs or has an invalid name.
+    /// Returns [`CharterError::Own`] if the revocation has an invalid name.
     pub fn sign(
         founding: [u8; 32],
         member: MemberCode,
@@ -38,7 +49,7 @@ impl OwnRevocation {
         let revocation = Revocation { only_of: None, ..revocation };
         revocation.check().map_err(|problem| CharterError::Own { member, problem })?;
         let signature = root.sign(LABEL_REVOCATION, &signed_bytes(founding, member, &revocation));
-        Ok(OwnRevocation { member, revocation, signature })
+        Ok(OwnRevocation::new(member, revocation, signature))
     }
 
     /// Verifies the signature against the member's root key.
@@ -52,18 +63,16 @@ impl OwnRevocation {
 
     /// Compares revocations in the order in which a charter lists them.
     pub(super) fn order(&self, other: &OwnRevocation) -> Ordering {
-        let key = |own: &'_ OwnRevocation| (own.member, own.revocation.key);
-        let rest =
-            |own: &OwnRevocation| (own.revocation.last_valid.clone(), own.revocation.name.clone(), own.signature);
-        key(self).cmp(&key(other)).then_with(|| rest(self).cmp(&rest(other)))
+        let key = |own: &OwnRevocation| (own.member, own.revocation.key, own.hash);
+        key(self).cmp(&key(other))
     }
 
     /// Returns whether `other` makes this revocation redundant. Of two equivalent revocations, the one that sorts first
     /// is kept.
     fn is_covered_by(&self, other: &OwnRevocation) -> bool {
         let is_same_key = (self.member, self.revocation.key) == (other.member, other.revocation.key);
-        let (ours, theirs) = (&self.revocation, &other.revocation);
-        is_same_key && theirs.ends_no_later(ours) && (!ours.ends_no_later(theirs) || other.order(self).is_lt())
+        let (ours, theirs) = (&self.revocation.cut, &other.revocation.cut);
+        is_same_key && theirs.is_within(ours) && (!ours.is_within(theirs) || other.order(self).is_lt())
     }
 
     /// Encodes `[member, revocation, signature]`.
@@ -79,7 +88,7 @@ impl OwnRevocation {
         let member = decode_code(d)?;
         let revocation = Revocation::decode(d)?;
         revocation.check().map_err(|problem| CharterError::Own { member, problem })?;
-        Ok(OwnRevocation { member, revocation, signature: cbor::fixed(d, "signature")? })
+        Ok(OwnRevocation::new(member, revocation, cbor::fixed(d, "signature")?))
     }
 }
 
@@ -107,11 +116,13 @@ pub(super) enum Insertion {
 }
 
 pub(super) fn check_insertion(list: &[OwnRevocation], own: &OwnRevocation) -> Insertion {
-    if list.iter().any(|existing| own == existing || own.is_covered_by(existing)) {
+    if list.iter().any(|existing| own.hash == existing.hash || own.is_covered_by(existing)) {
         return Insertion::Redundant;
     }
     let stays = |existing: &&OwnRevocation| existing.member == own.member && !existing.is_covered_by(own);
-    if list.iter().filter(stays).count() < OWN_REVOCATIONS_MAX { Insertion::Allowed } else { Insertion::Full }
+    let sizes: Vec<usize> = list.iter().filter(stays).chain([own]).map(|own| own.encoded_bytes).collect();
+    let fits = sizes.len() <= OWN_REVOCATIONS_MAX && sizes.iter().sum::<usize>() <= OWN_REVOCATIONS_BYTES_MAX;
+    if fits { Insertion::Allowed } else { Insertion::Full }
 }
 
 /// Inserts a revocation in sorted order and removes those that it makes redundant.

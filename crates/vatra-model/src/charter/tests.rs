@@ -1,3 +1,5 @@
+mod cuts;
+
 use super::*;
 use crate::certificate::NodeCertificate;
 use crate::ids::{EntryHash, LogId, Seq};
@@ -31,6 +33,7 @@ fn founding() -> CharterEpoch {
             member("UA", 1, MemberRole::Member),
         ],
         revocations: vec![],
+        cuts: Vec::new(),
         groups: Default::default(),
         retention: None,
     }
@@ -64,6 +67,7 @@ fn next_epoch_requires_majority_of_current_members() {
         epoch: 2,
         previous: charter.hash(),
         members: vec![member("EE", 7, MemberRole::Member), member("UA", 1, MemberRole::Member)],
+        cuts: ["LT", "NATO", "PL"].map(empty_cut).into(),
         ..founding()
     };
     assert!(charter.extend(signed(next.clone(), &[7, 1])).is_err(), "new members cannot vote on their own admission");
@@ -138,7 +142,7 @@ fn only_unrevoked_member_nodes_are_admitted() {
             name: String::new(),
             only_of: None,
             key: root(99).node_key(),
-            last_valid: vec![(LogId([1; 16]), Seq(4), EntryHash([2; 32]))],
+            cut: [(LogId([1; 16]), Seq(4), EntryHash([2; 32]))].into_iter().collect(),
         }],
         ..founding()
     };
@@ -149,7 +153,7 @@ fn only_unrevoked_member_nodes_are_admitted() {
         epoch: 3,
         previous: charter.hash(),
         members: founding().members.into_iter().filter(|member| member.code.as_str() != "PL").collect(),
-        revocations: charter.current().revocations.clone(),
+        cuts: vec![empty_cut("PL")],
         ..founding()
     };
     charter.extend(signed(without_pl, &[1, 2])).expect("enough votes");
@@ -157,6 +161,10 @@ fn only_unrevoked_member_nodes_are_admitted() {
     assert_eq!(charter.admit_log(&node("PL", 3)), Ok(MemberRole::Member), "entries of a former member stay readable");
     assert!(charter.admit_log(&node("PL", 2)).is_err());
     assert_eq!(Charter::decode(&charter.encode()), Ok(charter));
+}
+
+fn empty_cut(code: &str) -> MemberCut {
+    MemberCut { member: code.parse().expect("valid member code"), trusted: vec![], cut: Cut::default() }
 }
 
 fn two_of_three() -> Charter {
@@ -168,17 +176,26 @@ fn next(charter: &Charter, change: impl FnOnce(&mut CharterEpoch)) -> CharterEpo
         epoch: charter.current().epoch + 1,
         previous: charter.hash(),
         revocations: charter.own_revocations_for_epoch(),
+        cuts: vec![],
         ..charter.current().clone()
     };
     change(&mut epoch);
+    if epoch.cuts.is_empty() {
+        epoch.cuts = epoch.members_to_cut(charter.current()).iter().map(|code| empty_cut(code.as_str())).collect();
+    }
     epoch
 }
 
 /// Builds UA's revocation of key 99, signed with `root_seed` (UA's root is 1). The log stays valid up to and including
 /// `last`, if given.
 fn own(root_seed: u8, log: u8, last: Option<u64>) -> OwnRevocation {
-    let last_valid = last.map(|seq| (LogId([log; 16]), Seq(seq), EntryHash([2; 32]))).into_iter().collect();
-    let revocation = Revocation { key: root(99).node_key(), name: "kyiv-2 of UA".into(), only_of: None, last_valid };
+    let last_valid: Vec<_> = last.map(|seq| (LogId([log; 16]), Seq(seq), EntryHash([2; 32]))).into_iter().collect();
+    let revocation = Revocation {
+        key: root(99).node_key(),
+        name: "kyiv-2 of UA".into(),
+        only_of: None,
+        cut: last_valid.into_iter().collect(),
+    };
     let founding = two_of_three().founding_hash();
     OwnRevocation::sign(founding, "UA".parse().expect("valid member code"), revocation, &root(root_seed))
         .expect("within limits")
@@ -193,7 +210,7 @@ fn unilateral_revocation_affects_only_own_logs() {
     assert_eq!(charter.revoke(own(1, 1, Some(4))), Ok(false), "a duplicate is redundant");
     assert_eq!(charter.revoke(own(1, 1, Some(9))), Ok(false), "a log end never moves forward");
     assert!(charter.is_revoked(ua, &key));
-    assert_eq!(charter.log_end(ua, &key, &log).map(|end| end.height()), Some(5));
+    assert_eq!(charter.log_end(Writer { member: ua, key, term: 0 }, &log).map(|end| end.height()), Some(5));
     let pl = "PL".parse().expect("valid member code");
     assert!(!charter.is_revoked(pl, &key), "UA's revocation must not affect PL, which may have certified the same key");
     assert_eq!(charter.current().epoch, 1);
@@ -205,7 +222,7 @@ fn unilateral_revocation_affects_only_own_logs() {
     charter.extend(signed(epoch, &[1, 2])).expect("enough votes");
     assert!(charter.own_revocations().is_empty() && charter.is_revoked(ua, &key));
     assert!(!charter.is_revoked(pl, &key), "the incorporated revocation still affects only UA's logs");
-    assert_eq!(charter.log_end(ua, &key, &log).map(|end| end.height()), Some(5));
+    assert_eq!(charter.log_end(Writer { member: ua, key, term: 0 }, &log).map(|end| end.height()), Some(5));
 }
 
 #[test]
@@ -302,6 +319,7 @@ fn newest_sealing_key_applies_until_root_key_is_replaced() {
 
     let mut third = CharterEpoch { epoch: 3, previous: both.hash(), ..founding() };
     third.members[0] = member("LT", 5, MemberRole::Member);
+    third.cuts = vec![empty_cut("LT")];
     both.extend(signed(third, &[1, 3])).unwrap();
     assert_eq!((both.sealing_key(lt), both.merged(&newer.encode()).unwrap().charter), (Some([5; 32]), None));
 }

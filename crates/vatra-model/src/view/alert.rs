@@ -17,7 +17,7 @@ use crate::schema::enums::{
 };
 use crate::schema::response_elements::{Acknowledgement, Advisory, Answered, Impact, Sighting};
 use crate::time::WallMs;
-use crate::view::{Conflicts, WallUs, add_record_tag, version_tag};
+use crate::view::{Conflicts, EndReason, OwnerStatus, WallUs, add_record_tag, version_tag};
 
 /// An alert, as seen by all its readers. Lists are sorted by key.
 // Field order determines the canonical JSON, and therefore the digest.
@@ -154,6 +154,15 @@ pub struct AlertView {
     /// entries.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub forked: bool,
+    /// Present if the alert is active although its owner is no longer a full member.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub owner_status: Option<OwnerStatus>,
+    /// Present if the charter ended the alert, and none of its writers did.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub end_reason: Option<EndReason>,
+    /// Whether `cancel_disputed` was set before the charter ended the alert.
+    #[serde(skip)]
+    pub was_disputed: bool,
 }
 
 impl AlertView {

@@ -10,7 +10,7 @@ use crate::ids::{ChangeId, MemberCode, RecordId};
 use crate::schema::contact_elements::{Chat, ContactKey, Email, Phone, Shift, WeekHours};
 use crate::schema::enums::{ContactRole, ContactStatus, Party, ShiftDuty, Tlp};
 use crate::time::WallMs;
-use crate::view::{Conflicts, WallUs, add_record_tag};
+use crate::view::{Conflicts, EndReason, OwnerStatus, WallUs, add_record_tag};
 
 /// A roster contact, as seen by all its readers. Lists are sorted by key.
 // Field order determines the canonical JSON, and therefore the digest.
@@ -124,6 +124,12 @@ pub struct ContactView {
     /// entries.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub forked: bool,
+    /// Present if the contact is active although its owner is no longer a full member.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub owner_status: Option<OwnerStatus>,
+    /// Present if the charter ended the contact, and none of its writers did.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub end_reason: Option<EndReason>,
 }
 
 impl ContactView {

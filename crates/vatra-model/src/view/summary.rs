@@ -47,7 +47,7 @@ pub struct Summary {
     /// Whether the record is active but past its expiry time. The node sets this, because views do not depend on a
     /// clock.
     pub is_expired: bool,
-    /// Hash of the searchable text, which filters can match only against the full view. Used to detect changes to it.
+    /// Hash of the searchable text and the owner's status, which only the full view contains. Used to detect changes.
     pub text_hash: u32,
     /// Hash of the set of members whose acknowledgement of the alert is up to date.
     pub ack_hash: u32,
@@ -115,7 +115,7 @@ impl Summary {
             is_expired: false,
             text_hash: hash_of((
                 (&alert.external_id, &alert.title, &alert.body),
-                (&alert.instruction, &alert.vulnerabilities),
+                (&alert.instruction, &alert.vulnerabilities, alert.owner_status),
             )),
             ack_hash: hash_of(acknowledging_members(alert)),
             is_sealed: alert.audience.is_some(),
@@ -139,7 +139,13 @@ impl Summary {
             owner: contact.owner,
             item: None,
             is_expired: false,
-            text_hash: hash_of((&contact.external_id, &contact.name, &contact.agency, &contact.team)),
+            text_hash: hash_of((
+                &contact.external_id,
+                &contact.name,
+                &contact.agency,
+                &contact.team,
+                contact.owner_status,
+            )),
             ack_hash: 0,
             is_sealed: contact.audience.is_some(),
             is_exercise: contact.audience.as_ref().and_then(Audience::exercise).is_some(),

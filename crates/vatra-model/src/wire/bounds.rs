@@ -6,11 +6,11 @@ use super::{
     EntriesFrame, MESSAGE_LOGS_MAX, Message, PULSE_BYTES_MAX, PULSES_MAX, REJECT_REASON_BYTES_MAX, SITE_BYTES_MAX,
 };
 use crate::certificate::CERTIFICATE_BYTES_MAX;
-use crate::charter::CHARTER_BYTES_MAX;
 use crate::limits::{
     BEACON_BYTES_MAX, ENTRY_CHANGES_MAX, FRAME_ENTRIES_MAX, LOGS_MAX, MESSAGE_STRAYS_MAX, SOFTWARE_BYTES_MAX,
     WANT_STRAYS_MAX,
 };
+use crate::wire::{CHARTER_PART_BYTES_MAX, CharterPart};
 
 /// A message exceeds a limit. The whole message is discarded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
@@ -35,7 +35,9 @@ impl Message {
                 check_limit("certificate bytes", CERTIFICATE_BYTES_MAX, hello.certificate.len())?;
                 check_limit("software version bytes", SOFTWARE_BYTES_MAX, hello.software.len())
             }
-            Message::Charter { bytes } => check_limit("charter bytes", CHARTER_BYTES_MAX, bytes.len()),
+            Message::Charter { bytes } | Message::CharterPart(CharterPart { bytes, .. }) => {
+                check_limit("charter bytes", CHARTER_PART_BYTES_MAX, bytes.len())
+            }
             Message::Frontier(digest) => check_limit("frontier logs", LOGS_MAX, digest.heads.len()),
             Message::Beacon(signed) => check_limit("beacon bytes", BEACON_BYTES_MAX, signed.body.len()),
             Message::Have { heights } => check_limit("announced logs", MESSAGE_LOGS_MAX, heights.len()),
@@ -54,6 +56,7 @@ impl Message {
             }
             Message::Site { bytes } => check_limit("site message bytes", SITE_BYTES_MAX, bytes.len()),
             Message::WantCharter { .. }
+            | Message::WantCharterPart { .. }
             | Message::Resume { .. }
             | Message::Want(_)
             | Message::Done { .. }
@@ -147,7 +150,7 @@ mod tests {
         let cases: Vec<Case> = vec![
             ("certificate bytes", CERTIFICATE_BYTES_MAX, Box::new(|n| hello(n, 0))),
             ("software version bytes", SOFTWARE_BYTES_MAX, Box::new(|n| hello(0, n))),
-            ("charter bytes", CHARTER_BYTES_MAX, Box::new(charter)),
+            ("charter bytes", CHARTER_PART_BYTES_MAX, Box::new(charter)),
             ("frontier logs", LOGS_MAX, Box::new(frontier)),
             ("beacon bytes", BEACON_BYTES_MAX, Box::new(beacon)),
             ("announced logs", MESSAGE_LOGS_MAX, Box::new(have)),

@@ -289,8 +289,12 @@ fn charter_revoking_lt(config: &NodeConfig, lab: &Path, last: &Entry) -> Vec<u8>
     let mut epoch = charter.current().clone();
     (epoch.epoch, epoch.previous) = (2, charter.hash());
     let last_valid = vec![(last.header.log, last.header.seq, last.header.hash())];
-    epoch.revocations =
-        vec![Revocation { name: String::new(), only_of: None, key: config.key.secret().node_key(), last_valid }];
+    epoch.revocations = vec![Revocation {
+        name: String::new(),
+        only_of: None,
+        key: config.key.secret().node_key(),
+        cut: last_valid.into_iter().collect(),
+    }];
     let mut signed = SignedEpoch::draft(epoch).expect("epoch is valid");
     for member in ["ua", "lt"] {
         let root = Key::load(&root_key(lab, member), KeyKind::Root).expect("lab root key loads");

@@ -95,8 +95,10 @@ impl NodeCore {
         let mut commit = Commit::default();
         let state = stored_state(&reader)?;
         let stored = restore_logs(&reader)?;
+        let charter = newest_charter(&reader, &config.charter)?;
+        let term = charter.term(config.certificate.certificate().member);
         let first = IncarnationRow {
-            number: Incarnation(u64::from_le_bytes(derive_bytes(&config.seed, "incarnation"))),
+            number: Incarnation::in_term(u64::from_le_bytes(derive_bytes(&config.seed, "incarnation")), term),
             opened: now.wall,
             boot: 1,
         };
@@ -121,7 +123,6 @@ impl NodeCore {
         let (number, opened) = (incarnation.number, incarnation.opened);
         let recorded = IncarnationInfo { number, opened, reason: reason.map(str::to_owned) };
         incarnations::append(&mut commit, incarnations::read(&reader)?, recorded);
-        let charter = newest_charter(&reader, &config.charter)?;
         commit.meta.push((MetaKey::CHARTER, charter.encode()));
         // If the disk is read-only, the node still starts and serves its data; the start is then recorded before any
         // other write. Commit to the store before updating the fence: a fence that is ahead of the store would look
@@ -344,7 +345,7 @@ pub(crate) fn restore_logs(reader: &Reader) -> anyhow::Result<StoredLogs> {
 ///
 /// Stops paging once `STRAYS_MAX` entries at or past the fork point `end` have been read. Adds the log to
 /// `corrupt_tails` if an entry is corrupt.
-fn rows_from(
+pub(crate) fn rows_from(
     reader: &Reader,
     log: LogId,
     from: u64,

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use vatra_model::change::{Create, Op, SERIAL, Value};
-use vatra_model::charter::{AdmitError, MemberRole};
+use vatra_model::charter::MemberRole;
 use vatra_model::view::AlertView;
 use vatra_model::{Change, Class, LogId, MemberCode, Position, RecordId, RecordKind, Seq};
 use vatra_projection::ProjectionError;
@@ -391,20 +391,13 @@ impl NodeCore {
         create
     }
 
-    /// Returns the reason why this node may not publish, if the current charter has revoked its key or removed its
-    /// member.
-    ///
-    /// The certificate itself was verified at startup.
+    /// Returns the reason why this node may not publish, if the current charter no longer admits it.
     pub(super) fn admission_error(&self) -> Option<NotAdmitted> {
-        let (charter, key, member) = (self.replica.trust().charter(), self.me.key, self.me.member);
-        let reason = if charter.is_revoked(member, &key) {
-            AdmitError::Revoked(key)
-        } else if charter.current().member(member).is_none() {
-            AdmitError::UnknownMember(member)
-        } else {
+        let trust = self.replica.trust();
+        if trust.member(&self.me.key) == Some(self.me.member) {
             return None;
-        };
-        Some(NotAdmitted { epoch: charter.current().epoch, member, reason })
+        }
+        NotAdmitted::check(trust.charter(), self.replica.certificate()).err()
     }
 
     /// Builds the receipt for a change that is already stored at `position`.

@@ -145,7 +145,7 @@ impl NodeCore {
             let reported = status.nodes.iter().find(|node| node.node == log.origin).and_then(|node| node.incarnation);
             let current = if log.origin == self.me.key { Some(status.incarnation) } else { reported };
             let is_abandoned =
-                trust.charter().is_revoked(member, &log.origin) || (current.is_some() && current != written_in);
+                self.views().origins.end_of(&log.log).is_some() || (current.is_some() && current != written_in);
             (
                 log.log,
                 OwnLog { height: log.head.height, may_close: is_abandoned && log.forked.is_none() && log.ahead == 0 },

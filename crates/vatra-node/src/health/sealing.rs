@@ -1,14 +1,11 @@
-//! Diagnostic rules for a node's sealing keys and for the number of logs that its key has written.
+//! Diagnostic rules for a node's sealing keys.
 
 use vatra_api::IssueSeverity;
 use vatra_model::MemberCode;
-use vatra_model::charter::{Charter, REVOCATION_LOGS_MAX};
+use vatra_model::charter::Charter;
 
 use super::{FindingExt, Findings, finding};
 use crate::core::SealingConfig;
-
-/// Number of logs at which a node key should be rotated.
-const LOGS_WARNING_THRESHOLD: usize = 48;
 
 /// Sealing state of a running node.
 #[derive(Clone, Debug, Default)]
@@ -18,14 +15,13 @@ pub(crate) struct SealingFacts {
     /// Whether the node has no sealing keys at all.
     is_relay: bool,
     hold: Vec<MemberCode>,
-    own_logs: usize,
 }
 
 impl SealingFacts {
-    pub(crate) fn of(sealing: &SealingConfig, member: MemberCode, charter: &Charter, own_logs: usize) -> SealingFacts {
+    pub(crate) fn of(sealing: &SealingConfig, member: MemberCode, charter: &Charter) -> SealingFacts {
         let is_relay = sealing.keys.is_empty();
         let missing_key = charter.sealing_key(member).filter(|key| !is_relay && !sealing.keys.contains(key));
-        SealingFacts { missing_key, is_relay, hold: sealing.hold.clone(), own_logs }
+        SealingFacts { missing_key, is_relay, hold: sealing.hold.clone() }
     }
 }
 
@@ -57,17 +53,5 @@ pub(super) fn check(facts: &SealingFacts, findings: &mut Findings) {
         let remedy = "once it has a new sealing key, remove it from sealing.hold in node.toml and readdress the alerts \
                  that it missed";
         findings.add(finding(IssueSeverity::Warning, "held-back", message, remedy).about(member));
-    }
-    if facts.own_logs >= LOGS_WARNING_THRESHOLD {
-        let message = format!(
-            "this node's key has written {} logs, but a revocation can preserve at most {REVOCATION_LOGS_MAX}",
-            facts.own_logs
-        );
-        findings.add(finding(
-            IssueSeverity::Warning,
-            "many-logs",
-            message,
-            "stop the node and run `vatra node rotate-key`",
-        ));
     }
 }

@@ -158,7 +158,9 @@ impl<P: FnMut(u64, u64)> Inspector for NodeInspector<P> {
         let row: LogRow = codec::decode(bytes, "log row").map_err(|error| error.to_string())?;
         let signed = SignedCertificate::decode(&row.descriptor.certificate).map_err(|error| error.to_string())?;
         // Accept logs of former members and revoked nodes, because their entries are retained.
-        self.charter.admit_log(&signed).map_err(|error| format!("origin of the log was never admitted: {error}"))?;
+        self.charter
+            .admit_in_term(&signed, row.descriptor.incarnation.term())
+            .map_err(|error| format!("origin of the log was never admitted: {error}"))?;
         let certificate = signed.certificate();
         if certificate.described_log(&row.descriptor) != log {
             return Err("descriptor belongs to another log".into());

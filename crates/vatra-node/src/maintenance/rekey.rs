@@ -2,7 +2,9 @@
 
 use anyhow::{Context, ensure};
 use vatra_model::certificate::SignedCertificate;
+use vatra_model::charter::Cut;
 use vatra_model::{EntryHash, Incarnation, LogId, Seq, codec};
+use vatra_projection::rows::stored_erasure_ledger;
 use vatra_replica::RestoredLog;
 use vatra_store::{Commit, MetaKey, Reader, StoreLock};
 
@@ -28,21 +30,21 @@ pub(crate) fn are_own_logs_complete(reader: &Reader) -> anyhow::Result<bool> {
     Ok(rows::current_incarnation(reader)?.is_some_and(|incarnation| confirmed == Some(incarnation.number)))
 }
 
-/// Prepares a stopped node for key rotation: requests a new incarnation and returns the last entry of each log of the
-/// current key.
+/// Prepares a stopped node for key rotation: requests a new incarnation and returns a cut that keeps all entries and
+/// statements of the current key.
 ///
 /// # Errors
 ///
 /// Fails if the node is running. Unless `is_forced` is set, also fails if peers may have entries of this node that its
 /// store is missing, because revoking the key would retract them.
-pub fn retire_key(config: &NodeConfig, is_forced: bool) -> anyhow::Result<Vec<(LogId, Seq, EntryHash)>> {
+pub fn retire_key(config: &NodeConfig, is_forced: bool) -> anyhow::Result<Cut> {
     let remedy = "peers may have alerts from this node that are missing from its store, and rotating the key would retract \
          them on all nodes. Start the node, wait until it links with a peer, then stop it and run this command \
          again; or use --force if it has published no other alerts";
     // This lock is released immediately, because opening the store acquires it again.
     if StoreLock::acquire(&config.store.path).context("stop the node first")?.is_none() {
         ensure!(is_forced, "this node has no store: {remedy}");
-        return Ok(Vec::new());
+        return Ok(Cut::default());
     }
     let mut store = boot::open(config)?;
     ensure!(
@@ -53,7 +55,11 @@ pub fn retire_key(config: &NodeConfig, is_forced: bool) -> anyhow::Result<Vec<(L
     let mut commit = Commit::default();
     IncarnationRequest::Rekeyed.save(&mut commit);
     store.commit(&commit)?;
-    Ok(logs.iter().filter_map(|log| last_entry(config, log)).collect())
+    let mut cut: Cut = logs.iter().filter_map(|log| last_entry(config, log)).collect();
+    let statements = super::heads::statements(&stored_erasure_ledger(&store.reader())?, config.member);
+    let own = statements.iter().filter(|(log, _)| cut.logs.contains_key(log)).flat_map(|(_, statements)| statements);
+    cut.statements = own.map(|statement| statement.id).collect();
+    Ok(cut)
 }
 
 /// Returns the highest entry of `log` if it belongs to this node's key.

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use vatra_model::certificate::{NodeCertificate, SignedCertificate};
 use vatra_model::change::record_id;
-use vatra_model::charter::{Charter, LogEnd};
+use vatra_model::charter::{Charter, LogEnd, Writer};
 use vatra_model::fork::stray_log;
 use vatra_model::limits::STRAYS_MAX;
 use vatra_model::pack::Packer;
@@ -38,7 +38,9 @@ pub fn scan(
     let mut found = Vec::new();
     for (log, descriptor) in logs {
         let Ok(signed) = SignedCertificate::decode(&descriptor.certificate) else { continue };
-        let Some(end) = charter.log_end(signed.certificate().member, &signed.certificate().key, &log) else { continue };
+        let Some(end) = charter.log_end(Writer::new(signed.certificate(), descriptor.incarnation), &log) else {
+            continue;
+        };
         let past = past_end(reader, log, end, signed.certificate())?;
         if past.entries > 0 || past.unreadable > 0 {
             found.push(past);

@@ -150,7 +150,7 @@ impl NodeService {
             hlc_time: shared.state.borrow().hlc.wall(),
             contacts: Vec::new(),
             subscriptions: self.subscriptions(),
-            sealing: SealingFacts::of(&config.sealing, replica.member, trust.charter(), own_logs(replica).len()),
+            sealing: SealingFacts::of(&config.sealing, replica.member, trust.charter()),
         }
     }
 

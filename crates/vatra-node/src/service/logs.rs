@@ -1,23 +1,35 @@
-//! API queries for the height and last entry of each stored log.
+//! API queries for the height, last entry and statements of each stored log.
+
+use std::collections::BTreeMap;
 
 use anyhow::Context;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use vatra_api::{LogEntry, LogHead, LogsQuery, ServiceError, ServiceErrorKind};
+use vatra_api::{LogContents, LogEntry, LogHead, LogStatement, LogsQuery, ServiceError, ServiceErrorKind};
 use vatra_model::certificate::SignedCertificate;
-use vatra_model::{EntryHash, LogId, Seq};
+use vatra_model::fork::stray_log;
+use vatra_model::{Change, EntryHash, LogId, RecordKind, SectionId, Seq};
 use vatra_replica::LogStatus;
 
 use vatra_projection::entry_codec::unpack_header;
-use vatra_store::ReadError;
+use vatra_projection::strays;
+use vatra_projection::views::Views;
+use vatra_store::{PageLimits, ReadError};
 
 use super::{Inner, NodeService};
+use crate::maintenance::heads::{last_stray, statements};
+
+/// Maximum number of entries whose changes one request counts, excluding strays.
+const COUNTED_ENTRIES_MAX: usize = 65_536;
+/// Row and byte limits of each read.
+const PAGE: PageLimits = PageLimits { rows_max: 512, bytes_max: 16 << 20 };
 
 impl NodeService {
     pub(super) async fn log_heads(&self, query: LogsQuery) -> Result<Vec<LogHead>, ServiceError> {
         let (replica, _) = self.replica_status().await?;
         let is_requested = |status: &LogStatus| {
-            query.node.is_none_or(|node| node == status.origin) && query.entry.is_none_or(|(log, _)| log == status.log)
+            query.node.is_none_or(|node| node == status.origin)
+                && query.entry.or(query.count_from).is_none_or(|(log, _)| log == status.log)
         };
         let requested: Vec<LogStatus> = replica.logs.into_iter().filter(is_requested).collect();
         if let Some((log, seq)) = query.entry {
@@ -29,14 +41,26 @@ impl NodeService {
                 return Err(ServiceError::new(ServiceErrorKind::NotFound, detail).with_field("seq"));
             }
         }
-        let entry = query.entry;
-        self.read(move |inner| requested.iter().filter_map(|status| head(inner, status, entry).transpose()).collect())
-            .await
+        self.read(move |inner| {
+            let (ledger, mut by_member) = (inner.shared.views.origins.erasure_ledger(), BTreeMap::new());
+            let heads = requested.iter().filter_map(|status| {
+                let of_member = by_member.entry(status.member).or_insert_with(|| statements(&ledger, status.member));
+                head(inner, status, query, of_member.remove(&status.log).unwrap_or_default()).transpose()
+            });
+            heads.collect()
+        })
+        .await
     }
 }
 
-/// Describes one log and its last entry, or the requested `entry`. Returns `None` if nothing of the log is on disk yet.
-fn head(inner: &Inner, status: &LogStatus, entry: Option<(LogId, Seq)>) -> anyhow::Result<Option<LogHead>> {
+/// Describes one log and its last entry, or the requested entry. Returns `None` if nothing of the log is on disk yet.
+fn head(
+    inner: &Inner,
+    status: &LogStatus,
+    query: LogsQuery,
+    statements: Vec<LogStatement>,
+) -> anyhow::Result<Option<LogHead>> {
+    let entry = query.entry;
     let views = &inner.shared.views;
     let Some(descriptor) = views.origins.descriptor(&status.log) else { return Ok(None) };
     let signed = SignedCertificate::decode(&descriptor.certificate)?;
@@ -58,6 +82,9 @@ fn head(inner: &Inner, status: &LogStatus, entry: Option<(LogId, Seq)>) -> anyho
         Ok(LogEntry { seq, hash })
     });
     let last = last.transpose()?;
+    let reached_fork = status.forked.filter(|fork_seq| *fork_seq == status.head.height);
+    let last_stray =
+        reached_fork.map(|fork_seq| last_stray(&views.reader, status.log, fork_seq)).transpose()?.flatten();
     Ok(Some(LogHead {
         log: status.log,
         node: status.origin,
@@ -68,5 +95,36 @@ fn head(inner: &Inner, status: &LogStatus, entry: Option<(LogId, Seq)>) -> anyho
         entries: status.head.height,
         last,
         ended: views.origins.end_of(&status.log).map(|end| end.height()),
+        last_stray: last_stray.map(|(seq, hash)| LogEntry { seq, hash }),
+        statements,
+        contents: query.count_from.map(|(log, from)| count_contents(views, log, from)).transpose()?,
     }))
+}
+
+/// Counts the changes in the valid entries of `log` from the sequence number `from`, including strays.
+fn count_contents(views: &Views, log: LogId, from: Seq) -> anyhow::Result<LogContents> {
+    let (snapshot, mut contents) = (views.reader.snapshot()?, LogContents::default());
+    let (mut entries, mut next) = (Vec::new(), Some(from));
+    while let Some(from) = next.filter(|_| entries.len() < COUNTED_ENTRIES_MAX) {
+        let page = snapshot.entries(log, from, Seq(u64::MAX), PAGE)?;
+        entries.extend(page.rows.iter().map(|row| (log, row.seq)));
+        next = page.last.and_then(Seq::next).filter(|_| page.has_more);
+    }
+    contents.truncated = next.is_some();
+    let strays = strays::listed(&views.reader, log)?.into_iter().filter(|stray| stray.seq >= from.0);
+    entries.extend(strays.map(|stray| (stray_log(log, stray.hash), Seq(stray.seq))));
+    for (stored, seq) in entries {
+        let entry = views.entry(&snapshot, stored, seq)?;
+        let indexes = (0..entry.entry.header.change_count).filter(|_| !views.is_past_end(&entry));
+        for change in indexes.filter(|index| !entry.is_dropped(*index)).map(|index| entry.change(index)) {
+            match change {
+                Ok(Change::Create(create)) => contents.records += u64::from(create.kind != RecordKind::Part),
+                Ok(Change::Edit(edit)) if edit.section == SectionId::Core => contents.edits += 1,
+                Ok(Change::Edit(_)) => contents.responses += 1,
+                Ok(_) => {}
+                Err(_) => contents.unreadable += 1,
+            }
+        }
+    }
+    Ok(contents)
 }

@@ -18,13 +18,15 @@ fn charter_revoking(key: NodeKey, last_valid: Vec<(LogId, Seq, EntryHash)>) -> C
         sealing: [1; 32],
         addresses: vec![],
     };
-    let revocations = vec![Revocation { name: String::new(), only_of: None, key, last_valid }];
+    let revocations =
+        vec![Revocation { name: String::new(), only_of: None, key, cut: last_valid.into_iter().collect() }];
     let epoch = CharterEpoch {
         epoch: 1,
         previous: [0; 32],
         federation: "test".into(),
         members: vec![member],
         revocations,
+        cuts: Vec::new(),
         groups: Default::default(),
         retention: None,
     };

@@ -132,7 +132,8 @@ impl Projector {
     pub fn project_removal_step(&mut self, me: NodeKey, next: Position, now: WallMs) -> Result<ProjectedChunk> {
         let step = *self.removal_work.erasure.first().context("no erasure or pruning work remains")?;
         let (batch, skipped) = (Batch::default(), BTreeSet::new());
-        let mut round = Round::new(self.views.reader.snapshot()?, &batch, 0, me, next, &self.state, &skipped);
+        let mut round =
+            Round::new(self.views.clone(), self.views.reader.snapshot()?, &batch, 0, me, next, &self.state, &skipped);
         (round.now, round.watermark) = (now, self.expiry.watermark);
         let mut work =
             ErasureRound { round, ledger: self.views.origins.erasure_ledger(), records: BTreeSet::new(), garbage: 0 };

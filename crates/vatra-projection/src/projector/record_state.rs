@@ -122,6 +122,8 @@ impl RecordState {
 
     /// Sets the record's view, and updates the digest and the expiry index. Returns the payload for its event.
     pub(super) fn set_view(&mut self, round: &mut Round<'_>, record: RecordId, view: &View) -> EventPayload {
+        let with_charter = round.with_charter(view);
+        let view = with_charter.as_ref().unwrap_or(view);
         if let Some(item) = self.digest_item.take() {
             round.digest.remove(&item);
         }

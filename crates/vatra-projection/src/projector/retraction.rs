@@ -1,8 +1,9 @@
-//! Retraction of changes that lie past the point at which a revocation ends their log (ADR 0031).
+//! Retraction of changes that lie past the point at which a cut ends their log (ADR 0031, ADR 0070).
 //!
 //! When a charter ends a log, the log is scanned from that point, and every record with a change past the end is
 //! rebuilt without it. Both steps run incrementally and record their progress in index rows, so that commits stay small
 //! and a crash loses no work. Subscribers receive a retraction for every affected change that had an event.
+//! If a later charter raises the end, the same scan applies the entries that have become valid again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -11,14 +12,15 @@ use vatra_model::charter::{Charter, LogEnd};
 use vatra_model::fork::stray_log;
 use vatra_model::limits::STRAYS_MAX;
 use vatra_model::view::Summary;
-use vatra_model::{Change, LogId, RecordId, RecordKind, Seq, codec};
+use vatra_model::{Change, EntryHash, LogId, RecordId, RecordKind, Seq, codec};
 use vatra_record::{MissingDependency, Record};
 use vatra_store::{PAGE_ROWS_MAX, PageLimits, ReadError, Snapshot, StreamRow};
 use vatra_stream::EventType;
 
 use super::Projector;
+use super::departures::DepartureScan;
 use super::parts::alert_of;
-use super::round::{EventPayload, Round, decrement_count, record_of};
+use super::round::{EventPayload, Round, decrement_count, increment_count, record_of};
 use crate::error::Context;
 use crate::pending::{ChangeLocation, PendingChange, section_of};
 use crate::views::{AppliedRetraction, DecodedEntry, RETRACT_PREFIX, all_positions, event_type, tombstone_json};
@@ -28,6 +30,8 @@ use crate::{ProjectionError, Result};
 const SCAN_PREFIX: &[u8] = b"ended/";
 /// Maximum number of entries that one commit scans.
 const SCAN_ENTRIES_MAX: usize = 64;
+/// Maximum number of scan steps in one commit, if they find nothing. A cut can end thousands of logs.
+const SCAN_LOGS_MAX: usize = 128;
 /// Maximum number of entry bytes that one commit scans.
 const SCAN_BYTES_MAX: usize = 4 << 20;
 /// Maximum number of records that one commit rebuilds. Each may be large and emit several events.
@@ -43,11 +47,23 @@ pub(super) struct LogScan {
     next: Option<u64>,
     /// The index of the next stray to scan, or `None` once all strays have been scanned.
     next_stray: Option<u32>,
+    /// The lowest earlier end, if the entries between it and `end` may still be retracted.
+    raised_from: Option<LogEnd>,
 }
 
+/// The end of a log whose cut has lapsed.
+const NO_END: LogEnd = LogEnd { last: Some((Seq(u64::MAX), EntryHash::ZERO)) };
+
 impl LogScan {
-    fn of(end: LogEnd) -> LogScan {
-        LogScan { end, next: Some(end.last.map_or(0, |(last, _)| last.0)), next_stray: Some(0) }
+    /// Returns the scan that brings the views in line with `end`, given the `saved` progress of an earlier scan.
+    fn of(end: LogEnd, saved: Option<LogScan>) -> LogScan {
+        if let Some(saved) = saved.filter(|saved| saved.end == end) {
+            return saved;
+        }
+        let lowest = saved.map(|saved| saved.raised_from.filter(|_| saved.is_unfinished()).unwrap_or(saved.end));
+        let raised_from = lowest.filter(|lowest| lowest.is_raised_by(Some(end)));
+        let first = raised_from.unwrap_or(end).last.map_or(0, |(last, _)| last.0);
+        LogScan { end, next: Some(first), next_stray: Some(0), raised_from }
     }
 
     fn is_unfinished(&self) -> bool {
@@ -108,7 +124,12 @@ impl Projector {
         self.views.origins.apply_charter(charter);
         self.sealed_logs.current_keys =
             charter.current().members.iter().filter_map(|member| charter.sealing_key(member.code)).collect();
-        for (log, end) in self.views.origins.revoked_logs() {
+        self.removal_work.departures = DepartureScan::of(charter, snapshot)?;
+        let scanned = revoked_log_ends(snapshot)?.into_keys().chain(self.removal_work.retraction.scans.keys().copied());
+        let mut ends: BTreeMap<LogId, LogEnd> = scanned.map(|log| (log, NO_END)).collect();
+        ends.extend(self.views.origins.revoked_logs());
+        self.removal_work.retraction.scans.clear();
+        for (log, end) in ends {
             // Ignore a corrupt row. The log is then scanned again.
             let saved = match snapshot.index(&[SCAN_PREFIX, &log.0].concat()) {
                 Ok(saved) => {
@@ -117,9 +138,9 @@ impl Projector {
                 Err(ReadError::Corrupt(_)) => None,
                 Err(error) => return Err(error.into()),
             };
-            let scan = saved.filter(|saved| saved.end == end).unwrap_or(LogScan::of(end));
+            let scan = LogScan::of(end, saved);
             if scan.is_unfinished() {
-                tracing::warn!(%log, end_seq = end.height(), "log ended by a revocation; retracting later changes");
+                tracing::debug!(%log, end_seq = end.height(), "charter moved the end of a log; updating its records");
                 self.removal_work.retraction.scans.insert(log, scan);
             }
         }
@@ -165,10 +186,12 @@ impl Projector {
                 }
             }
         }
-        if let Some((log, scan)) = remaining.scans.pop_first() {
+        for _ in 0..SCAN_LOGS_MAX {
+            let Some((log, scan)) = remaining.scans.pop_first() else { break };
             // The scan of a sealed log stays unfinished in the store until its key is available.
             let is_closed = self.views.origins.get(&log).is_some_and(|origin| origin.is_closed());
             let (scan, affected) = if is_closed { (scan, BTreeSet::new()) } else { self.scan_log(round, log, scan)? };
+            let is_idle = affected.is_empty() && scan.raised_from.is_none() && scan.next.is_none();
             if !affected.is_empty() {
                 remaining.retry_records();
             }
@@ -189,47 +212,60 @@ impl Projector {
             if scan.is_unfinished() && !is_closed {
                 remaining.scans.insert(log, scan);
             }
+            if !is_idle {
+                break;
+            }
         }
         round.out.retraction = Some(remaining);
         Ok(())
     }
 
     /// Scans the next entries past the end of `log`. Returns the new progress and the records that they change.
-    fn scan_log(&self, round: &Round<'_>, log: LogId, mut scan: LogScan) -> Result<(LogScan, BTreeSet<RecordId>)> {
-        let (snapshot, mut affected) = (&round.snapshot, BTreeSet::new());
+    fn scan_log(
+        &mut self,
+        round: &mut Round<'_>,
+        log: LogId,
+        mut scan: LogScan,
+    ) -> Result<(LogScan, BTreeSet<RecordId>)> {
+        let (mut scanned, snapshot) = (Vec::new(), &round.snapshot);
+        // One entry per commit bounds the events of the changes that are applied again.
+        let entries_max = if scan.raised_from.is_some() { 1 } else { SCAN_ENTRIES_MAX };
         if let Some(from) = scan.next {
-            let limits = PageLimits { rows_max: SCAN_ENTRIES_MAX, bytes_max: SCAN_BYTES_MAX };
+            let limits = PageLimits { rows_max: entries_max, bytes_max: SCAN_BYTES_MAX };
             let page = snapshot.entries(log, Seq(from), Seq(u64::MAX), limits)?;
             for corruption in &page.corrupt {
                 tracing::error!(%log, %corruption, "corrupt entry past the end of a revoked log; its changes cannot be retracted");
             }
-            for row in &page.rows {
-                self.collect_affected(snapshot, log, row.seq, &mut affected)?;
-            }
+            scanned.extend(page.rows.iter().map(|row| (log, row.seq)));
             scan.next = page.last.and_then(Seq::next).filter(|_| page.has_more).map(|next| next.0);
         } else if let Some(number) = scan.next_stray {
             let limits = PageLimits { rows_max: STRAYS_MAX, bytes_max: SCAN_BYTES_MAX };
             let strays = snapshot.strays(log, limits)?.rows;
-            let next = number as usize + SCAN_ENTRIES_MAX;
+            let next = number as usize + entries_max;
             for stray in strays.iter().take(next).skip(number as usize) {
-                if !scan.end.covers(stray.seq, stray.hash) {
-                    self.collect_affected(snapshot, stray_log(log, stray.hash), stray.seq, &mut affected)?;
+                if !scan.raised_from.unwrap_or(scan.end).covers(stray.seq, stray.hash) {
+                    scanned.push((stray_log(log, stray.hash), stray.seq));
                 }
             }
             scan.next_stray = u32::try_from(next).ok().filter(|next| (*next as usize) < strays.len());
         }
+        let mut affected = BTreeSet::new();
+        for (stored, seq) in scanned {
+            self.scan_entry(round, scan, (stored, seq), &mut affected)?;
+        }
         Ok((scan, affected))
     }
 
-    /// Adds the records that an entry changes to `affected`, if the entry is past the end of its log.
-    fn collect_affected(
-        &self,
-        snapshot: &Snapshot,
-        stored: LogId,
-        seq: Seq,
+    /// Adds the records that an entry changes to `affected` if the entry is past the end of its log, or applies the
+    /// entry if it has become valid again.
+    fn scan_entry(
+        &mut self,
+        round: &mut Round<'_>,
+        scan: LogScan,
+        (stored, seq): (LogId, Seq),
         affected: &mut BTreeSet<RecordId>,
     ) -> Result<()> {
-        let decoded = match self.views.entry(snapshot, stored, seq) {
+        let decoded = match self.views.entry(&round.snapshot, stored, seq) {
             Ok(decoded) => decoded,
             Err(error) if error.is_io() => return Err(error),
             Err(error) => {
@@ -240,6 +276,10 @@ impl Projector {
         if self.views.is_past_end(&decoded) {
             let changes = (0..decoded.entry.header.change_count).filter_map(|index| decoded.change(index).ok());
             affected.extend(changes.filter_map(|change| record_of(&change, &decoded)));
+        } else if scan.raised_from.is_some_and(|earlier| !earlier.covers(seq, decoded.hash)) {
+            let skip_reason = self.begin_entry(round, &decoded.origin, decoded.hash);
+            round.entries.push(decoded);
+            self.project_changes(round, skip_reason)?;
         }
         Ok(())
     }
@@ -304,6 +344,9 @@ impl Projector {
         }
         if let (true, None, Some(kind)) = (was_visible, &view, kind) {
             decrement_count(&mut round.out.state, kind);
+        }
+        if let (false, Some(view)) = (was_visible, &view) {
+            increment_count(&mut round.out.state, view, 1);
         }
         match payload.now {
             Some(now) => round.out.list_updates.push((record, state.id.latest, now)),

@@ -39,6 +39,7 @@ pub(super) struct EventPayload {
 pub(super) struct Round<'b> {
     /// The local time.
     pub(super) now: WallMs,
+    views: Arc<Views>,
     pub(super) snapshot: Snapshot,
     pub(super) entries: Vec<Arc<DecodedEntry>>,
     pub(super) records: HashMap<RecordId, RecordState>,
@@ -65,7 +66,9 @@ pub(super) struct Round<'b> {
 }
 
 impl<'b> Round<'b> {
+    #[expect(clippy::too_many_arguments, reason = "the arguments are unrelated inputs of the round")]
     pub(super) fn new(
+        views: Arc<Views>,
         snapshot: Snapshot,
         batch: &'b Batch,
         from: usize,
@@ -77,6 +80,7 @@ impl<'b> Round<'b> {
         let changes = batch.entries[from..].iter().map(|entry| usize::from(entry.header().change_count));
         Round {
             now: WallMs(0),
+            views,
             snapshot,
             entries: Vec::with_capacity(batch.entries.len() - from),
             records: HashMap::with_capacity(changes.sum::<usize>().min(CHUNK_CHANGES)),
@@ -101,6 +105,7 @@ impl<'b> Round<'b> {
                 erasure_step: None,
                 next_expiry: None,
                 retraction: None,
+                departures: None,
                 unsealed: UnsealUpdate::default(),
             },
             batch,
@@ -112,6 +117,17 @@ impl<'b> Round<'b> {
             watermark: Expiry::FIRST,
             parts: BTreeMap::new(),
         }
+    }
+
+    /// Returns `view` with the endings and marks that the charter causes, or `None` if it cannot cause any.
+    pub(super) fn with_charter(&self, view: &View) -> Option<View> {
+        let charter = self.views.origins.charter_if_left(view.owner())?;
+        let term = self.views.first_term(&self.snapshot, view.id(), view.owner(), &self.out.commit.stream);
+        // A record without a valid stream row is being created by the entry that is being projected.
+        let term = term.or_else(|| Some(self.entries.last()?.origin.writer().term));
+        let mut view = view.clone();
+        view.apply_charter(&charter, term.unwrap_or(0));
+        Some(view)
     }
 
     /// Returns whether the chunk accepts no further entries.

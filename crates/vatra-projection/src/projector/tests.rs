@@ -8,6 +8,7 @@ use super::*;
 use crate::testing::*;
 use crate::views::DocumentRow;
 
+mod departures;
 mod evidence;
 mod hostile;
 mod notices;

@@ -107,6 +107,9 @@ fn default_view(header: &ViewHeader<'_>) -> AlertView {
         responses: BTreeMap::new(),
         newer_than_node: false,
         forked: false,
+        owner_status: None,
+        end_reason: None,
+        was_disputed: false,
     }
 }
 

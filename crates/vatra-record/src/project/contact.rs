@@ -69,6 +69,8 @@ fn default_view(header: &ViewHeader<'_>) -> ContactView {
         conflicts: BTreeMap::new(),
         newer_than_node: false,
         forked: false,
+        owner_status: None,
+        end_reason: None,
     }
 }
 

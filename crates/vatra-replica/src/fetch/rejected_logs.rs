@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use vatra_model::charter::{Charter, MemberRole};
+use vatra_model::charter::{Charter, MemberRole, Writer};
 use vatra_model::limits::LOGS_MAX;
 use vatra_model::{LogId, MemberCode, NodeKey};
 
@@ -18,23 +18,22 @@ const REJECTED_MAX: usize = 16 * LOGS_MAX;
 /// The member and node that write a log.
 type Owner = (MemberCode, NodeKey);
 
-/// The rejected logs and their owners.
-pub(super) type RejectedLogs = BTreeMap<LogId, Owner>;
+/// The rejected logs and their writers.
+pub(super) type RejectedLogs = BTreeMap<LogId, Writer>;
 
-/// Returns whether the charter allows no entries in a log: its member is an observer, or its key is revoked with no
-/// valid entry.
-pub(crate) fn is_void_log(charter: &Charter, log: &LogId, (member, key): Owner) -> bool {
-    charter.log_role(member) == MemberRole::Observer
-        || charter.log_end(member, &key, log).is_some_and(|end| end.height() == 0)
+/// Returns whether the charter allows no entries in a log: its member is an observer, or a cut keeps none of them.
+pub(crate) fn is_void_log(charter: &Charter, log: &LogId, writer: Writer) -> bool {
+    charter.log_role(writer.member) == MemberRole::Observer
+        || charter.log_end(writer, log).is_some_and(|end| end.height() == 0)
 }
 
 impl Fetch {
     /// Marks a log as rejected. It is no longer requested and does not count towards replication lag.
-    pub(crate) fn reject_log(&mut self, log: LogId, owner: Owner) {
+    pub(crate) fn reject_log(&mut self, log: LogId, writer: Writer) {
         if self.rejected_logs.len() >= REJECTED_MAX && !self.rejected_logs.contains_key(&log) {
             self.rejected_logs.pop_first();
         }
-        self.rejected_logs.insert(log, owner);
+        self.rejected_logs.insert(log, writer);
         self.states.remove(&log);
         self.behind_since.remove(&log);
     }
@@ -55,10 +54,11 @@ impl Fetcher<'_> {
     pub(crate) fn readmit_logs(&mut self, me: Owner) {
         let charter = self.trust.charter();
         let usage = self.logs.quota_usage();
-        let is_admitted =
-            |log: &LogId, owner: Owner| !is_void_log(charter, log, owner) && usage.check(owner, me).is_ok();
+        let is_admitted = |log: &LogId, writer: Writer| {
+            !is_void_log(charter, log, writer) && usage.check((writer.member, writer.key), me).is_ok()
+        };
         let admitted =
-            self.fetch.rejected_logs.iter().filter(|(log, owner)| is_admitted(log, **owner)).map(|(log, _)| *log);
+            self.fetch.rejected_logs.iter().filter(|(log, writer)| is_admitted(log, **writer)).map(|(log, _)| *log);
         for log in admitted.collect::<Vec<_>>() {
             self.fetch.rejected_logs.remove(&log);
             self.allow_fetch(log);
@@ -73,7 +73,7 @@ mod tests {
     #[test]
     fn rejected_log_cache_is_bounded() {
         let mut fetch = Fetch::default();
-        let owner = ("LT".parse().expect("valid member code"), NodeKey([1; 32]));
+        let owner = Writer { member: "LT".parse().expect("valid member code"), key: NodeKey([1; 32]), term: 0 };
         let numbered = |number: u64| LogId([number.to_be_bytes(), [7; 8]].concat().try_into().expect("16 bytes"));
         for number in 0..REJECTED_MAX as u64 + 9 {
             fetch.reject_log(numbered(number), owner);

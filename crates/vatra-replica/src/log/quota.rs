@@ -21,8 +21,8 @@ impl LogState {
         self.checked.role == MemberRole::Observer || self.is_permanently_void()
     }
 
-    /// Returns whether a revocation invalidates the whole log. This is permanent, because a later charter can only
-    /// lower the end.
+    /// Returns whether a revocation invalidates the whole log. If that revocation lapses, the log is fetched
+    /// again.
     fn is_permanently_void(&self) -> bool {
         self.revocation.is_some_and(|revocation| revocation.end.height() == 0)
     }

@@ -1,15 +1,16 @@
-//! Application of the charter to logs: admission, member roles and key revocations (ADR 0031).
+//! Application of the charter to logs: admission, member roles and cuts (ADR 0031, ADR 0070).
 //!
-//! A log of a revoked key ends after the last entry that the charter declares valid, regardless of when or how later
+//! A log that a cut applies to ends after the last entry that the charter declares valid, regardless of when or how later
 //! entries arrived. The end is a function of the charter, just as a fork point is a function of its proof, so all nodes
 //! with that charter converge. Stored entries past the end are kept but not served.
 
+use vatra_model::charter::{MemberRole, Writer};
 use vatra_model::{CheckedEntry, LogId, SignedHeader};
 
 use super::{AheadRow, LogState};
 use crate::fetch::is_void_log;
 use crate::fork::PAIR;
-use crate::input::Reject;
+use crate::input::{Effect, IncarnationReason, Now, Reject};
 use crate::replica::Replica;
 use crate::trust::CheckedLog;
 
@@ -20,36 +21,62 @@ impl Replica {
     /// could create any number of them. If a later charter promotes the observer, its logs are fetched again.
     pub(crate) fn register_log(&mut self, mut log: CheckedLog) -> Result<(), Reject> {
         let id = log.id;
-        let (charter, owner) = (self.trust.charter(), (log.certificate.member, log.certificate.key));
+        let (charter, writer) = (self.trust.charter(), log.writer());
         log.role = charter.log_role(log.certificate.member);
-        let described = match self.logs.get(&id).is_none() && is_void_log(charter, &id, owner) {
+        let described = match self.logs.get(&id).is_none() && is_void_log(charter, &id, writer) {
             true => Err(Reject::NotEntitled { log: id, seq: 0 }),
             false => self.logs.register(log, self.identity.owner()),
         };
         match &described {
             Ok(()) => self.fetch.admit_log(&id),
-            Err(_) => self.fetch.reject_log(id, owner),
+            Err(_) => self.fetch.reject_log(id, writer),
         }
         self.end_log(&id);
         described
     }
 
     /// Applies a newly installed charter: updates member roles, truncates revoked logs and readmits rejected logs.
-    pub(crate) fn apply_charter_to_logs(&mut self) {
+    pub(crate) fn apply_charter_to_logs(&mut self, now: Now, effects: &mut Vec<Effect>) {
         let charter = self.trust.charter();
         self.logs.set_roles(|member| charter.log_role(member));
         self.fetch.invalidate_plan();
+        let reopened = self.logs.reopen(charter);
         for log in self.known_logs().collect::<Vec<_>>() {
             self.end_log(&log);
         }
         let me = self.identity.owner();
         self.fetcher().readmit_logs(me);
+        if !reopened.is_empty() {
+            // The heights that peers reported were capped at the old ends.
+            for (peer, mut heights) in self.peers.last_frontiers() {
+                heights.retain(|(log, _)| reopened.contains(log));
+                self.fetcher().learn_heights(now, peer, heights);
+            }
+        }
+        // Our truncated log may have had later entries, whose sequence numbers must not be used again.
+        if reopened.iter().any(|log| self.is_own(log)) {
+            self.begin_incarnation(IncarnationReason::Readmitted, effects);
+        }
+        self.leave_ended_term(effects);
     }
 
-    /// Truncates a log at the end that the charter sets, if its key is revoked.
+    /// Starts a new incarnation if this node may write, but not in the term of its current incarnation.
+    pub(crate) fn leave_ended_term(&mut self, effects: &mut Vec<Effect>) {
+        let (charter, certificate) = (self.trust.charter(), &self.identity.certificate);
+        let writer = Writer::new(certificate.certificate(), self.identity.incarnation());
+        let has_ended = || {
+            charter.admit_in_term(certificate, writer.term).is_err()
+                || charter.log_end(writer, &self.own_log()).is_some()
+        };
+        if self.trust.role(&writer.key) == Some(MemberRole::Member) && has_ended() {
+            self.begin_incarnation(IncarnationReason::Readmitted, effects);
+        }
+    }
+
+    /// Truncates a log at the end that the charter sets, if a cut applies to it.
     pub(crate) fn end_log(&mut self, log: &LogId) {
-        let Some((member, origin)) = self.logs.get(log).map(|state| (state.member(), state.origin())) else { return };
-        let Some(end) = self.trust.charter().log_end(member, &origin, log) else { return };
+        let Some(writer) = self.logs.get(log).map(|state| state.checked.writer()) else { return };
+        let Some(end) = self.trust.charter().log_end(writer, log) else { return };
         let Some(lookup) = self.logs.end_at(log, end) else { return };
         self.writes.retain_of(log, |entry| end.covers(entry.header().seq, entry.hash()));
         let is_other_last = |entry: &CheckedEntry| {

@@ -1,9 +1,11 @@
-//! Logical truncation of a log at the end set by a key revocation.
+//! Logical truncation of a log at the end set by a cut.
 //!
 //! Stored entries past the end remain as evidence but are no longer part of the log (S11 in
 //! docs/concepts/guarantees.md).
 
-use vatra_model::charter::LogEnd;
+use std::collections::BTreeSet;
+
+use vatra_model::charter::{Charter, LogEnd};
 use vatra_model::{EntryHash, Head, LogId, Seq};
 
 use super::{Ahead, AheadRow, LogState, Logs};
@@ -21,6 +23,24 @@ pub(super) struct RevokedEnd {
 }
 
 impl Logs {
+    /// Removes the ends that `charter` has raised or lifted, and returns the affected logs.
+    ///
+    /// Their heads stay at the old ends, so the later entries are fetched again.
+    pub(crate) fn reopen(&mut self, charter: &Charter) -> BTreeSet<LogId> {
+        let mut reopened = BTreeSet::new();
+        for (log, state) in &mut self.logs {
+            if state.revocation.is_some_and(|old| old.end.is_raised_by(charter.log_end(state.checked.writer(), log))) {
+                if state.unresolved_end().is_some() {
+                    (state.accepted, state.durable) = (Head::EMPTY, Head::EMPTY);
+                }
+                state.revocation = None;
+                reopened.insert(*log);
+            }
+        }
+        self.touched.extend(&reopened);
+        reopened
+    }
+
     /// Truncates a log at the end set by a revocation.
     ///
     /// Returns `None` if the log is unknown or already ends there. Otherwise the inner value is the sequence number to

@@ -84,6 +84,8 @@ impl RateLimiter {
             Message::Charter { .. } | Message::WantCharter { .. } | Message::Rejected { .. } => {
                 (CHARTER, MESSAGES_BURST)
             }
+            // The burst covers all parts of the largest charter.
+            Message::CharterPart(_) | Message::WantCharterPart { .. } => (CHARTER, MESSAGES_BURST),
             Message::Pulses { pulses } => (SMALL * pulses.len().max(1) as u64, RELAYED_MAX),
             Message::Fork(_)
             | Message::Probe { .. }

@@ -54,7 +54,8 @@ impl Replica {
         if let Err(reject) = self.peers.cache.rate_limiter(peer, now.mono).admit(now.mono, &message) {
             return effects.push(Effect::Event(Event::Rejected { peer: Some(peer), reject }));
         }
-        let is_awaited = matches!(message, Message::Charter { .. }) && state.pending_hello.is_some();
+        let is_awaited =
+            matches!(message, Message::Charter { .. } | Message::CharterPart(_)) && state.pending_hello.is_some();
         let mut result = Ok(());
         match message {
             Message::Hello(_) if state.greeted => result = Err(Reject::Unexpected("second hello")),
@@ -76,12 +77,15 @@ impl Replica {
             _ if !state.greeted && !is_awaited => result = Err(Reject::Unexpected("message before hello")),
             Message::WantCharter { after } => {
                 if self.trust.charter().current().epoch > after {
-                    let bytes = self.trust.charter().encode();
-                    effects.push(Effect::Send { peer, message: Message::Charter { bytes } });
+                    effects.push(Effect::Send { peer, message: self.charter_message(0) });
                 }
             }
+            Message::WantCharterPart { offset } => {
+                effects.push(Effect::Send { peer, message: self.charter_message(offset) });
+            }
+            Message::CharterPart(part) => result = self.handle_charter_part(now, peer, part, effects),
             Message::Charter { bytes } => {
-                self.handle_charter(Some(peer), &bytes, effects);
+                self.handle_charter(now, Some(peer), &bytes, effects);
                 self.retry_pending_hellos(now, Some(peer), effects);
             }
             Message::Frontier(digest) => result = self.handle_frontier(now, peer, &digest, effects),
@@ -208,14 +212,13 @@ impl Replica {
     /// The mismatch may be permanent, but a message may also have been lost, so the same charter is resent with
     /// exponential backoff.
     pub(crate) fn send_charter(&mut self, peer: NodeKey, effects: &mut Vec<Effect>) {
-        let charter = self.trust.charter();
-        let hash = charter.state_hash();
+        let hash = self.trust.charter().state_hash();
         let Some(state) = self.peers.get_mut(&peer).filter(|state| state.greeted) else { return };
         let times =
             state.charter_sent.filter(|(sent, _)| *sent == hash).map_or(0, |(_, times)| times.saturating_add(1));
         state.charter_sent = Some((hash, times));
         if times == 0 || (times >= CHARTER_RESEND_AFTER && times.is_power_of_two()) {
-            effects.push(Effect::Send { peer, message: Message::Charter { bytes: charter.encode() } });
+            effects.push(Effect::Send { peer, message: self.charter_message(0) });
         }
     }
 
@@ -232,7 +235,7 @@ impl Replica {
         }
     }
 
-    pub(crate) fn handle_charter(&mut self, peer: Option<NodeKey>, bytes: &[u8], effects: &mut Vec<Effect>) {
+    pub(crate) fn handle_charter(&mut self, now: Now, peer: Option<NodeKey>, bytes: &[u8], effects: &mut Vec<Effect>) {
         let ours = self.trust.charter();
         let rejected = |detail: String| Effect::Event(Event::Rejected { peer, reject: Reject::Charter(detail) });
         let merged = match ours.merged(bytes) {
@@ -268,7 +271,7 @@ impl Replica {
         self.gossip.retain_admitted(&self.trust);
         let named = &self.trust.charter().current().members;
         self.fetch.rates.retain(|member| named.iter().any(|named| named.code == *member));
-        self.apply_charter_to_logs();
+        self.apply_charter_to_logs(now, effects);
         self.writes.stage_charter(bytes);
         self.gossip.schedule.charter_changed();
         self.gossip.links_changed();

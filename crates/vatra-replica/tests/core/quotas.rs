@@ -76,7 +76,7 @@ fn with_revocations(charter: &Charter, writers: &[Writer]) -> Charter {
     next_epoch(charter, MEMBERS, |epoch| {
         epoch.revocations = keys
             .iter()
-            .map(|key| Revocation { name: String::new(), only_of: None, key: *key, last_valid: vec![] })
+            .map(|key| Revocation { name: String::new(), only_of: None, key: *key, cut: Default::default() })
             .collect();
     })
 }
@@ -97,8 +97,12 @@ fn not_entitled(effects: &[Effect]) -> usize {
 fn revoked_and_observer_logs_use_no_quota() {
     let (thief, observer) = (Writer::new(9, 70), Writer::new(8, 71));
     let revoked = next_epoch(&charter(MEMBERS), MEMBERS, |epoch| {
-        epoch.revocations =
-            vec![Revocation { name: String::new(), only_of: None, key: thief.secret.node_key(), last_valid: vec![] }];
+        epoch.revocations = vec![Revocation {
+            name: String::new(),
+            only_of: None,
+            key: thief.secret.node_key(),
+            cut: Default::default(),
+        }];
     });
     let mut node = linked(revoked);
     let (observing, _) = promoted();
@@ -141,7 +145,7 @@ fn revoked_log_with_valid_entry_is_registered() {
             name: String::new(),
             only_of: None,
             key: writer.secret.node_key(),
-            last_valid: vec![valid],
+            cut: [valid].into_iter().collect(),
         }];
     });
     let mut node = linked(ended);

@@ -14,9 +14,14 @@ use crate::support::*;
 
 /// Extends `charter` with an epoch that revokes the equivocator's key after the entry `last`.
 fn with_revocation(charter: &Charter, last: Option<&CheckedEntry>) -> Charter {
-    let last_valid = last.map(|entry| (log(), entry.header().seq, entry.hash())).into_iter().collect();
+    let last_valid: Vec<_> = last.map(|entry| (log(), entry.header().seq, entry.hash())).into_iter().collect();
     next_epoch(charter, MEMBERS, |epoch| {
-        epoch.revocations = vec![Revocation { name: String::new(), only_of: None, key: key(EQUIVOCATOR), last_valid }]
+        epoch.revocations = vec![Revocation {
+            name: String::new(),
+            only_of: None,
+            key: key(EQUIVOCATOR),
+            cut: last_valid.into_iter().collect(),
+        }]
     })
 }
 
@@ -257,11 +262,11 @@ fn later_epoch_can_only_lower_revocation_end() {
     assert_eq!(late.replica.frontier(), node.replica.frontier());
     let unknown = LogId([3; 16]);
     assert_eq!(
-        fourth.log_end(code(EQUIVOCATOR), &key(EQUIVOCATOR), &unknown).map(|end| end.height()),
+        fourth.log_end(writer_of(EQUIVOCATOR), &unknown).map(|end| end.height()),
         Some(0),
         "a log that no revocation names has no valid entry"
     );
-    assert_eq!(fourth.log_end(code(1), &key(1), &log()), None);
+    assert_eq!(fourth.log_end(writer_of(1), &log()), None);
 }
 
 /// An invalid entry that is only staged when the charter arrives is dropped, and never reaches the disk.
@@ -378,7 +383,7 @@ mod trees {
             }
             let newest = charters[charters.len() - 1].clone();
             let charters = &charters[1..];
-            let end = newest.log_end(code(EQUIVOCATOR), &key(EQUIVOCATOR), &log()).expect("key is revoked");
+            let end = newest.log_end(writer_of(EQUIVOCATOR), &log()).expect("key is revoked");
             let valid: BTreeSet<EntryHash> =
                 all.iter().filter(|e| end.covers(e.header().seq, e.hash())).map(CheckedEntry::hash).collect();
             let proof = {
@@ -429,4 +434,8 @@ mod trees {
             }
         }
     }
+}
+
+fn writer_of(node: u8) -> vatra_model::charter::Writer {
+    vatra_model::charter::Writer { member: code(node), key: key(node), term: 0 }
 }

@@ -94,6 +94,7 @@ pub(crate) fn charter(members: u8) -> Charter {
         federation: "test".into(),
         members: (0..members).map(|index| charter_member(index, MemberRole::Member)).collect(),
         revocations: vec![],
+        cuts: Vec::new(),
         groups: Default::default(),
         retention: None,
     };
@@ -108,13 +109,18 @@ pub(crate) fn signed(epoch: CharterEpoch, members: u8) -> SignedEpoch {
     signed
 }
 
-/// Returns `charter` extended by one epoch, modified by `change`.
+/// Returns `charter` extended by one epoch, modified by `change`. Unless that states member cuts, they keep nothing.
 pub(crate) fn next_epoch(charter: &Charter, members: u8, change: impl FnOnce(&mut CharterEpoch)) -> Charter {
     let mut next = charter.clone();
     let mut epoch = charter.current().clone();
     epoch.epoch += 1;
     epoch.previous = charter.hash();
+    epoch.cuts.clear();
     change(&mut epoch);
+    if epoch.cuts.is_empty() {
+        let nothing = |member| vatra_model::charter::MemberCut { member, trusted: vec![], cut: Default::default() };
+        epoch.cuts = epoch.members_to_cut(charter.current()).into_iter().map(nothing).collect();
+    }
     next.extend(signed(epoch, members)).expect("all members have signed");
     next
 }
@@ -129,6 +135,7 @@ pub(crate) fn promoted() -> (Charter, Charter) {
         federation: "test".into(),
         members: (0..3).map(|index| charter_member(index, role(index))).collect(),
         revocations: vec![],
+        cuts: Vec::new(),
         groups: Default::default(),
         retention: None,
     };

@@ -17,30 +17,6 @@ fn observer_cannot_publish() {
     assert_eq!((rejected(&effects), published(&effects), node.entries.len()), (2, 0, 0));
 }
 
-/// Entries do not record their charter epoch, so accepting them must not depend on when a charter arrived.
-#[test]
-fn entries_of_demoted_member_are_accepted_in_any_order() {
-    let (old, new) = (charter(3), next_epoch(&charter(3), 3, |epoch| epoch.members[2].role = MemberRole::Observer));
-    let mut writer = Node::with_charter(2, old.clone());
-    writer.publish(Class::Routine, 3);
-    let log = writer.replica.own_log();
-    let ids: Vec<_> = (0..4).map(|seq| (log, seq)).collect();
-    for before in 0..=4 {
-        let mut reader = Node::with_charter(0, old.clone());
-        reader.greet(1, &Frontier::default());
-        let first = writer.sent(&reader, 1, None, &ids[..before]);
-        reader.act([first]);
-        reader.act([Input::Charter { bytes: new.encode() }]);
-        reader = reader.restarted(0);
-        reader.greet(1, &Frontier::default());
-        let rest = writer.sent(&reader, 1, None, &ids[before..]);
-        reader.act([rest]);
-        assert_eq!(reader.height(log), 4, "{before} of 4 entries arrived before the charter");
-    }
-    assert_eq!(published(&writer.act([Input::Charter { bytes: new.encode() }])), 0);
-    assert_eq!(rejected(&writer.publish(Class::Flash, 1)), 1, "the demoted node can no longer publish");
-}
-
 #[test]
 fn observer_entries_are_rejected_until_promotion() {
     let (observing, promoting) = promoted();
@@ -69,8 +45,12 @@ fn revoked_node_cannot_publish_and_later_entries_are_rejected() {
     let log = writer.replica.own_log();
     let last = writer.entries[&(log, 2)].hash();
     let revoking = next_epoch(&charter(3), 3, |epoch| {
-        epoch.revocations =
-            vec![Revocation { name: String::new(), only_of: None, key: key(1), last_valid: vec![(log, Seq(2), last)] }];
+        epoch.revocations = vec![Revocation {
+            name: String::new(),
+            only_of: None,
+            key: key(1),
+            cut: [(log, Seq(2), last)].into_iter().collect(),
+        }];
     });
     let mut reader = Node::with_charter(0, charter(3));
     reader.greet(2, &Frontier::default());
@@ -327,17 +307,4 @@ fn hello_or_beacon_overrides_configured_certificate() {
     for node in [greeted, gossiped] {
         assert_eq!(node.replica.trust().member(&key(1)), Some(code(1)));
     }
-}
-
-#[test]
-fn readmitted_member_can_publish_again() {
-    let first = charter(3);
-    let gone = next_epoch(&first, 3, |epoch| drop(epoch.members.remove(2)));
-    let back = next_epoch(&gone, 2, |epoch| epoch.members.push(charter_member(2, MemberRole::Member)));
-    let mut node = Node::with_charter(2, first);
-    assert_eq!(published(&node.publish(Class::Routine, 1)), 1);
-    node.act([Input::Charter { bytes: gone.encode() }]);
-    assert_eq!(rejected(&node.publish(Class::Routine, 1)), 1);
-    node.act([Input::Charter { bytes: back.encode() }]);
-    assert_eq!(published(&node.publish(Class::Routine, 1)), 1);
 }

@@ -1,9 +1,10 @@
 //! `vatra charter`: drafts charter epochs, signs copies of a draft and merges the signatures.
 //!
 //! All subcommands work offline except `revoke`, which queries a node for the heights of the revoked key's logs.
-//! If a node is selected, a draft is also compared with that node before it is displayed.
+//! If a node is selected, its log heads are recorded in the draft, and a draft is also compared with that node before it is displayed.
 
 mod found;
+mod heads;
 mod review;
 mod revoke;
 mod sign;
@@ -13,16 +14,17 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 use vatra_model::certificate::NodeCertificate;
-use vatra_model::charter::{CharterMember, MemberRole, Retention, Revocation, SignedEpoch};
+use vatra_model::charter::{CharterMember, Cut, MemberCut, MemberRole, Retention, Revocation, SignedEpoch};
 use vatra_model::{Audience, MemberCode};
 
+use self::heads::record_heads;
 use self::review::{Review, Witness};
 use super::exit::{Exit, usage};
 use super::input::read_charter;
 use super::print::{self, Printer};
 use super::reload;
 use super::target::Target;
-use crate::founding::charter_changes::{describe_retention, describe_revocation, log_ends, revoked_nodes};
+use crate::founding::charter_changes::{describe_member_cut, describe_retention, describe_revocation, revoked_nodes};
 use crate::founding::{
     CharterDraft, PublicMember, current_charter, fingerprint_of, install_charter, is_draft, is_request, write_public,
 };
@@ -70,6 +72,9 @@ pub(crate) enum CharterCommand {
 }
 
 #[derive(Debug, Args)]
+#[command(after_help = "\
+With --dir, the draft records the heads of all logs that the node stores. They determine what remains valid of a member \
+that the draft removes, demotes to observer or gives a new root key.")]
 pub(crate) struct NewArgs {
     /// Name of a new federation whose first epoch all members sign. `vatra charter found` takes fewer steps.
     #[arg(long, value_name = "NAME", conflicts_with = "from")]
@@ -98,6 +103,9 @@ pub(crate) struct AddArgs {
 }
 
 #[derive(Debug, Args)]
+#[command(after_help = "\
+The member's entries remain valid up to the log heads that the draft records, and later ones are retracted. With --dir, \
+the heads are recorded again. The member's active alerts and contacts end, unless they have another writer.")]
 pub(crate) struct RemoveArgs {
     /// Charter draft file.
     draft: PathBuf,
@@ -171,6 +179,7 @@ fn new(args: &NewArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exi
     for path in &args.members {
         draft.add(&PublicMember::read(path)?, MemberRole::Member)?;
     }
+    record_heads(&mut draft, target);
     draft.write_new(&args.out)?;
     print::hint(&format!(
         "send a copy of {0} to each signer, who reviews it with `vatra charter show {0}`, signs it with `vatra \
@@ -186,6 +195,7 @@ fn add(args: &AddArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exi
     for path in &args.members {
         draft.add(&PublicMember::read(path)?, role)?;
     }
+    record_heads(&mut draft, target);
     draft.replace(&args.draft)?;
     print_draft(&draft, target, out)
 }
@@ -193,6 +203,7 @@ fn add(args: &AddArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exi
 fn remove(args: &RemoveArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let mut draft = CharterDraft::read(&args.draft)?;
     draft.remove(args.code)?;
+    record_heads(&mut draft, target);
     draft.replace(&args.draft)?;
     print_draft(&draft, target, out)
 }
@@ -272,12 +283,13 @@ fn show(args: &ShowArgs, target: &Target, out: &mut Printer) -> anyhow::Result<E
     let known = if revocations.is_empty() { Vec::new() } else { Witness::query(target).certificates };
     let verified = known.iter().filter(|signed| charter.admit_log(signed).is_ok());
     let certificates: Vec<NodeCertificate> = verified.map(|signed| signed.certificate().clone()).collect();
+    let cuts: Vec<MemberCut> = charter.epochs().iter().flat_map(|signed| signed.epoch().cuts.clone()).collect();
     if out.is_json() {
         out.json(&json!({
             "federation": current.federation, "epoch": current.epoch, "draft": false,
             "hash": hex::encode(charter.hash()), "founding_hash": hex::encode(charter.founding_hash()),
             "members": members_json(&current.members), "revoked": revoked_json(&revocations, &certificates),
-            "groups": current.groups, "retention": current.retention,
+            "cuts": cuts_json(&cuts), "groups": current.groups, "retention": current.retention,
         }))?;
         return Ok(Exit::Success);
     }
@@ -288,6 +300,10 @@ fn show(args: &ShowArgs, target: &Target, out: &mut Printer) -> anyhow::Result<E
     }
     out.line(&describe_retention(current.retention.as_ref()))?;
     print_members(&current.members, out)?;
+    for epoch in charter.epochs().iter().map(SignedEpoch::epoch) {
+        let mut lines = epoch.cuts.iter().flat_map(describe_member_cut);
+        lines.try_for_each(|line| out.line(&format!("epoch {}: {line}", epoch.epoch)))?;
+    }
     let own = charter.own_revocations_for_epoch();
     for revocation in &revocations {
         out.line(&describe_revocation(revocation, &certificates))?;
@@ -327,6 +343,7 @@ fn print_draft(draft: &CharterDraft, target: &Target, out: &mut Printer) -> anyh
             "previous_hash": draft.previous().map(|previous| hex::encode(previous.hash())),
             "members": members_json(draft.members()),
             "revoked": revoked_json(draft.revocations(), &review.certificates),
+            "cuts": cuts_json(&draft.epoch().cuts), "voided": review.voided,
             "changes": review.changes, "warnings": review.warnings,
             "have": votes.map(|votes| votes.have), "need": votes.map(|votes| votes.need),
         }))?;
@@ -361,6 +378,8 @@ fn describe_draft(draft: &CharterDraft, review: &Review) -> anyhow::Result<Strin
     });
     lines.extend(review.changes.iter().map(|change| format!("  - {change}")));
     lines.extend(review.changes.is_empty().then(|| "  no changes".to_owned()));
+    lines.extend(review.statements.iter().cloned());
+    lines.extend(review.voided.map(|voided| format!("on the selected node, this draft voids {voided}")));
     lines.extend(["proposed members:".to_owned(), members_table(draft.members())]);
     Ok(lines.join("\n"))
 }
@@ -381,12 +400,26 @@ fn escape(text: &str) -> String {
 
 fn revoked_json(revocations: &[Revocation], certificates: &[NodeCertificate]) -> Vec<Value> {
     let revoked = |revocation: &Revocation| {
-        let last = |(log, (seq, hash))| json!({"log": log, "seq": seq, "hash": hash});
-        let last_valid: Vec<Value> = log_ends(revocation).into_iter().map(last).collect();
         let node = Some(revoked_nodes(revocation, certificates).join(" and ")).filter(|names| !names.is_empty());
-        json!({"key": revocation.key, "node": node, "only_of": revocation.only_of, "last_valid": last_valid})
+        json!({
+            "key": revocation.key, "node": node, "only_of": revocation.only_of,
+            "last_valid": last_valid_json(&revocation.cut), "statements": revocation.cut.statements,
+        })
     };
     revocations.iter().map(revoked).collect()
+}
+
+fn cuts_json(cuts: &[MemberCut]) -> Vec<Value> {
+    let cut = |MemberCut { member, trusted, cut }: &MemberCut| {
+        let nodes = trusted.iter().map(|signed| signed.certificate());
+        let trusted: Vec<Value> = nodes.map(|node| json!({"node": node.node, "key": node.key})).collect();
+        json!({"member": member, "trusted": trusted, "last_valid": last_valid_json(cut), "statements": cut.statements})
+    };
+    cuts.iter().map(cut).collect()
+}
+
+fn last_valid_json(cut: &Cut) -> Vec<Value> {
+    cut.logs.iter().map(|(log, (seq, hash))| json!({"log": log, "seq": seq, "hash": hash})).collect()
 }
 
 pub(super) fn print_members(members: &[CharterMember], out: &mut Printer) -> anyhow::Result<()> {

@@ -42,7 +42,8 @@ pub(crate) struct RotateArgs {
 #[command(
     after_help = "Use this command if a node's host or key was lost or stolen. --dir must be another node, which supplies the \
      charter and the log heights. Entries of the revoked node that it already stores remain valid, unless --keep \
-     sets an earlier limit. Later entries are retracted on every node, regardless of when they arrived. The \
+     sets an earlier limit. Later entries are retracted on every node, regardless of when they arrived. \
+     Erasures and checkpoints that are still in their grace period are void, unless --keep-statement names them. The \
      revocation is replicated like an alert, needs no other member's signature, and cannot be undone."
 )]
 pub(crate) struct RevokeArgs {
@@ -65,11 +66,11 @@ pub(super) fn rotate(args: &RotateArgs, out: &mut Printer) -> anyhow::Result<Exi
     let name = format!("{} of {}, before key rotation", old.node, old.member);
     check_root(&config.charter, &keys)?;
     let is_revoked = config.charter.is_revoked(config.member, &old.key);
-    let last_valid = maintenance::retire_key(&config, args.force || is_revoked)?;
+    let cut = maintenance::retire_key(&config, args.force || is_revoked)?;
     // Revoke the old key before installing the new one. If the command is interrupted in between, the old key is
     // already unusable and the command can be run again.
     if !is_revoked {
-        let revocation = Revocation { key: old.key, name, only_of: None, last_valid };
+        let revocation = Revocation { key: old.key, name, only_of: None, cut };
         write_charter(&args.dir, &charter_with_revocation(&args.dir, &keys, revocation)?)?;
     }
     let certificate = replace_key(&args.dir, &config, &keys.root, input::now())?;
@@ -115,7 +116,7 @@ pub(super) fn revoke(args: &RevokeArgs, target: &Target, out: &mut Printer) -> a
     install_charter(dir, &charter_with_revocation(dir, &keys, plan.revocation.clone())?)?;
     let exit = reload::apply(target)?;
     if out.is_json() {
-        out.json(&json!({"key": key, "node": plan.revocation.name, "member": code}))?;
+        out.json(&json!({"key": key, "node": plan.revocation.name, "member": code, "statements": plan.revocation.cut.statements}))?;
     } else {
         plan.print(&plan.revocation, out)?;
         print::hint(&format!(
@@ -152,7 +153,7 @@ fn charter_with_revocation(dir: &Path, keys: &MemberKeys, revocation: Revocation
     let own = OwnRevocation::sign(charter.founding_hash(), keys.public.code, revocation, &keys.root.secret())?;
     anyhow::ensure!(
         charter.revoke(own)?,
-        "the key is already revoked, and this revocation would not shorten any of its logs"
+        "the key is already revoked, and this revocation would not shorten any of its logs or void a statement"
     );
     Ok(charter)
 }

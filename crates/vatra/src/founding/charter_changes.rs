@@ -3,13 +3,13 @@
 //! The drafter is not trusted. Descriptions derive from the signed fields and from verified certificates, and free text
 //! is quoted. Structs are destructured exhaustively, so that a new signed field cannot be left out.
 
-use std::collections::BTreeMap;
-
 use vatra_model::certificate::NodeCertificate;
-use vatra_model::charter::{CharterEpoch, CharterMember, Retention, Revocation};
-use vatra_model::{EntryHash, LogId, Seq};
+use vatra_model::charter::{CharterEpoch, CharterMember, Cut, MemberCut, Retention, Revocation};
 
 use super::fingerprint_of;
+
+/// Maximum number of logs or statements that a description of a cut names. `--json` lists all of them.
+const ITEMS_SHOWN_MAX: usize = 16;
 
 /// Returns one line per change from `before` to `after`, starting with member changes in code order.
 ///
@@ -20,7 +20,7 @@ pub(crate) fn changes(
     certificates: &[NodeCertificate],
 ) -> Vec<String> {
     // The number and the previous hash are not chosen by the drafter: they follow from `before`.
-    let CharterEpoch { epoch: _, previous: _, federation, members, revocations, groups, retention } = after;
+    let CharterEpoch { epoch: _, previous: _, federation, members, revocations, cuts, groups, retention } = after;
     let mut changes = Vec::new();
     if let Some(before) = before.filter(|before| before.federation != *federation) {
         changes.push(format!("the federation is renamed from {:?} to {federation:?}", before.federation));
@@ -33,7 +33,10 @@ pub(crate) fn changes(
     }
     if let Some(before) = before {
         for member in before.members.iter().filter(|member| after.member(member.code).is_none()) {
-            changes.push(format!("{} leaves: {:?}; its published records remain", member.code, member.name));
+            changes.push(format!(
+                "{} leaves: {:?}; its active alerts and contacts end, unless they have another writer",
+                member.code, member.name
+            ));
         }
         if threshold(before) != threshold(after) {
             changes.push(format!("later epochs need {} instead of {}", threshold(after), threshold(before)));
@@ -55,6 +58,7 @@ pub(crate) fn changes(
         changes.push(format!("{new} (until now, {old})"));
     }
     changes.extend(revocations.iter().map(|revocation| describe_revocation(revocation, certificates)));
+    changes.extend(cuts.iter().flat_map(describe_member_cut));
     changes
 }
 
@@ -80,7 +84,7 @@ fn member_changes(before: &CharterMember, after: &CharterMember) -> Vec<String> 
     }
     if before.root != *root {
         changes.push(format!(
-            "{code} has a new root key, whose holder signs for {code} and must certify its nodes again; {fingerprints}"
+            "{code} has a new root key, whose holder signs for {code} and certifies its new nodes; {fingerprints}"
         ));
     }
     if before.sealing != *sealing {
@@ -111,15 +115,10 @@ pub(crate) fn revoked_nodes(revocation: &Revocation, certificates: &[NodeCertifi
     names
 }
 
-/// Returns the last valid entry of each log that `revocation` lists. As on a node, the last mention of a log counts.
-pub(crate) fn log_ends(revocation: &Revocation) -> BTreeMap<LogId, (Seq, EntryHash)> {
-    revocation.last_valid.iter().map(|(log, seq, hash)| (*log, (*seq, *hash))).collect()
-}
-
 /// Describes whose key is revoked and which entries are exempt. `certificates` must have been verified.
 pub(crate) fn describe_revocation(revocation: &Revocation, certificates: &[NodeCertificate]) -> String {
     // The name has no effect, and the drafter can put any text in it.
-    let Revocation { key, name: _, only_of, last_valid: _ } = revocation;
+    let Revocation { key, name: _, only_of, cut } = revocation;
     let nodes = revoked_nodes(revocation, certificates).join(" and ");
     let subject = match (only_of, nodes.is_empty()) {
         (Some(_), false) => format!("{nodes} (key {key}) is revoked"),
@@ -127,10 +126,41 @@ pub(crate) fn describe_revocation(revocation: &Revocation, certificates: &[NodeC
         (None, false) => format!("{nodes} (key {key}) is revoked, and so is ANY OTHER MEMBER'S node with this key"),
         (None, true) => format!("an UNKNOWN node, which may belong to ANY MEMBER (key {key}), is revoked"),
     };
-    let kept: Vec<String> =
-        log_ends(revocation).iter().map(|(log, (seq, _))| format!("0 to {seq} of log {log}")).collect();
-    let except = if kept.is_empty() { String::new() } else { format!(", except entries {}", kept.join(", ")) };
-    format!("{subject}: all of its entries are retracted{except}")
+    format!("{subject}: {}", describe_cut("its entries", cut))
+}
+
+/// Describes which nodes of a member remain trusted, and what remains valid of its other nodes.
+///
+/// The certificates of the trusted nodes must have been verified.
+pub(crate) fn describe_member_cut(MemberCut { member, trusted, cut }: &MemberCut) -> Vec<String> {
+    let nodes = trusted.iter().map(|signed| signed.certificate());
+    let mut lines: Vec<String> = nodes
+        .map(|node| {
+            format!("{} of {member} (key {}) REMAINS TRUSTED; confirm this key with {member}", node.node, node.key)
+        })
+        .collect();
+    let subject = if trusted.is_empty() { "every node" } else { "every other node" };
+    lines.push(format!("{subject} of {member} loses its right to write: {}", describe_cut("their entries", cut)));
+    lines
+}
+
+fn describe_cut(entries: &str, Cut { logs, statements }: &Cut) -> String {
+    let mut text = format!("all of {entries} are retracted");
+    if !logs.is_empty() {
+        let kept = abbreviate(logs.iter().map(|(log, (seq, _))| format!("0 to {seq} of log {log}")));
+        text.push_str(&format!(", except entries {kept}; all erasures and checkpoints in them are void"));
+    }
+    if !statements.is_empty() {
+        text.push_str(&format!(", except {}", abbreviate(statements.iter().map(ToString::to_string))));
+    }
+    text
+}
+
+/// Joins the first [`ITEMS_SHOWN_MAX`] items, and counts the rest.
+pub(crate) fn abbreviate(items: impl ExactSizeIterator<Item = String>) -> String {
+    let hidden = items.len().saturating_sub(ITEMS_SHOWN_MAX);
+    let shown = Vec::from_iter(items.take(ITEMS_SHOWN_MAX)).join(", ");
+    if hidden == 0 { shown } else { format!("{shown} and {hidden} more") }
 }
 
 /// Describes a retention policy.

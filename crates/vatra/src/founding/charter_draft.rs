@@ -2,9 +2,9 @@
 //!
 //! Signatures cover the epoch built from the file's plain-text fields. They are stored in the same file, and editing
 //! any of those fields invalidates them. The file also contains the certificates of the revoked keys, which carry their
-//! own signatures.
+//! own signatures, and the log heads from which member cuts are derived.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use anyhow::Context;
@@ -13,14 +13,16 @@ use base64::prelude::BASE64_STANDARD;
 use serde::{Deserialize, Serialize};
 use vatra_model::certificate::{NodeCertificate, SignedCertificate};
 use vatra_model::charter::{
-    CHARTER_BYTES_MAX, Charter, CharterEpoch, CharterMember, MemberRole, REVOCATIONS_MAX, Retention, Revocation,
-    SignedEpoch,
+    CHARTER_BYTES_MAX, Charter, CharterEpoch, CharterMember, MemberRole, Retention, Revocation, SignedEpoch,
 };
-use vatra_model::{Audience, EntryHash, LogId, MemberCode, NodeKey, RootKey, Seq};
+use vatra_model::{Audience, ChangeId, MemberCode, NodeKey, RootKey};
 use vatra_node::config::{FileKind, decode_certificate};
+use vatra_node::maintenance::StoredHead;
 use vatra_node::privileges::as_owner;
 
 use super::charter_changes::changes;
+use super::charter_file::encode_within_limit;
+use super::charter_heads::{DraftEntry, DraftNode, NodeHeads, member_cuts};
 use super::{MemberKeys, PublicMember, fingerprint_of, read_named, replace_file, write_public};
 
 /// Maximum size of a draft file in bytes, which allows for a charter and an epoch in base64 plus the plain-text fields.
@@ -36,6 +38,8 @@ pub(crate) struct CharterDraft {
     revocations: Vec<Revocation>,
     /// Verified certificates of the keys in `revocations`, which identify the revoked nodes to offline signers.
     certificates: Vec<SignedCertificate>,
+    /// Verified nodes and their log heads. Empty if no node was selected when the draft was made.
+    nodes: Vec<NodeHeads>,
     groups: BTreeMap<String, Audience>,
     retention: Option<Retention>,
     /// Signed form of the epoch, present after the first signature. Its contents equal the fields above.
@@ -73,6 +77,8 @@ struct DraftFile {
     members: Vec<DraftMember>,
     #[serde(default, rename = "revoked", skip_serializing_if = "Vec::is_empty")]
     revocations: Vec<DraftRevocation>,
+    #[serde(default, rename = "node", skip_serializing_if = "Vec::is_empty")]
+    nodes: Vec<DraftNode>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -87,16 +93,10 @@ struct DraftRevocation {
     /// Certificates for `key`, in base64. They are not part of the epoch.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     certificates: Vec<String>,
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    statements: BTreeSet<ChangeId>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     last_valid: Vec<DraftEntry>,
-}
-
-#[derive(Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct DraftEntry {
-    log: LogId,
-    seq: Seq,
-    hash: EntryHash,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -127,6 +127,7 @@ impl CharterDraft {
             members: Vec::new(),
             revocations: Vec::new(),
             certificates: Vec::new(),
+            nodes: Vec::new(),
             groups: BTreeMap::new(),
             retention: None,
             signed: None,
@@ -145,6 +146,7 @@ impl CharterDraft {
             retention: current.retention.clone(),
             revocations: previous.own_revocations_for_epoch(),
             certificates: Vec::new(),
+            nodes: Vec::new(),
             previous: Some(previous),
             signed: None,
         }
@@ -218,12 +220,24 @@ impl CharterDraft {
         Ok(self.epoch().check()?)
     }
 
+    /// Replaces the recorded nodes and log heads. Does nothing if the draft is signed.
+    pub(crate) fn set_heads(&mut self, certificates: &[SignedCertificate], heads: &[StoredHead]) {
+        if let (Some(previous), None) = (&self.previous, &self.signed) {
+            self.nodes = NodeHeads::group(previous, certificates, heads);
+        }
+    }
+
+    /// Returns whether the log heads of a node are recorded.
+    pub(crate) fn has_heads(&self) -> bool {
+        !self.nodes.is_empty()
+    }
+
     /// Returns the revocations added by this epoch.
     pub(crate) fn revocations(&self) -> &[Revocation] {
         &self.revocations
     }
 
-    /// Revokes a node key. If the key is already revoked, its logs can only be shortened further.
+    /// Revokes a node key. If the key is already revoked, its cut can only become smaller.
     ///
     /// Those of `certificates` that are valid for the key are included in the draft.
     pub(crate) fn revoke(
@@ -236,21 +250,14 @@ impl CharterDraft {
         let is_same_key = |existing: &&Revocation| existing.scope() == revocation.scope();
         if let Some(before) = self.revocations.iter().find(is_same_key).or_else(|| earlier.iter().find(is_same_key)) {
             // Intersect with the earlier revocation, so that entries already invalidated cannot become valid again.
-            revocation
-                .last_valid
-                .retain(|(log, _, _)| before.last_valid.iter().any(|(existing, _, _)| existing == log));
-            for last in &mut revocation.last_valid {
-                let existing = before.last_valid.iter().find(|(log, _, _)| *log == last.0);
-                *last = existing.filter(|existing| existing.1 <= last.1).copied().unwrap_or(*last);
-            }
+            revocation.cut.intersect(&before.cut);
             anyhow::ensure!(
-                revocation.last_valid != before.last_valid,
-                "node key {} is already revoked, and this revocation would not shorten any of its logs",
+                revocation.cut != before.cut,
+                "node key {} is already revoked, and this revocation would not shorten any of its logs or void a statement",
                 revocation.key
             );
         }
         self.revocations.retain(|existing| existing.scope() != revocation.scope());
-        anyhow::ensure!(self.revocations.len() < REVOCATIONS_MAX, "an epoch can revoke at most {REVOCATIONS_MAX} keys");
         let index = self.revocations.partition_point(|existing| existing.scope() < revocation.scope());
         for signed in certificates.iter().filter(|signed| signed.certificate().key == revocation.key) {
             if self.is_certified(signed) && !self.certificates.contains(signed) {
@@ -303,7 +310,9 @@ impl CharterDraft {
     pub(crate) fn verified_certificates(&self, others: &[SignedCertificate]) -> Vec<NodeCertificate> {
         let is_revoked = |key| self.revocations.iter().any(|revocation| revocation.key == key);
         let others = others.iter().filter(|signed| is_revoked(signed.certificate().key) && self.is_certified(signed));
-        self.certificates.iter().chain(others).map(|signed| signed.certificate().clone()).collect()
+        let recorded =
+            self.nodes.iter().map(|node| &node.certificate).filter(|signed| is_revoked(signed.certificate().key));
+        self.certificates.iter().chain(others).chain(recorded).map(|signed| signed.certificate().clone()).collect()
     }
 
     /// Returns the epoch in the form that is hashed and signed, with any signatures collected so far.
@@ -332,6 +341,7 @@ impl CharterDraft {
             Some(previous) => {
                 let mut charter = previous.clone();
                 charter.extend(signed)?;
+                encode_within_limit(&charter)?;
                 Ok(charter)
             }
         }
@@ -406,16 +416,20 @@ impl CharterDraft {
         self.previous.as_ref().map_or(own, Charter::current)
     }
 
-    fn epoch(&self) -> CharterEpoch {
-        CharterEpoch {
+    /// Returns the content of the proposed epoch, including the member cuts that follow from it.
+    pub(crate) fn epoch(&self) -> CharterEpoch {
+        let mut epoch = CharterEpoch {
             epoch: self.epoch_number(),
             previous: self.previous.as_ref().map_or([0; 32], Charter::hash),
             federation: self.federation.clone(),
             members: self.members.clone(),
             revocations: self.revocations.clone(),
+            cuts: Vec::new(),
             groups: self.groups.clone(),
             retention: self.retention.clone(),
-        }
+        };
+        epoch.cuts = self.previous.iter().flat_map(|previous| member_cuts(previous, &epoch, &self.nodes)).collect();
+        epoch
     }
 
     fn from_file(file: DraftFile) -> anyhow::Result<CharterDraft> {
@@ -433,6 +447,7 @@ impl CharterDraft {
             members: members?,
             revocations,
             certificates: Vec::new(),
+            nodes: file.nodes.iter().map(NodeHeads::from_file).collect::<anyhow::Result<_>>().context("node")?,
             groups: file.groups,
             retention: file.retention,
             signed,
@@ -442,6 +457,10 @@ impl CharterDraft {
                 format!("do not sign this draft, and ask for a new one: invalid certificate for revoked key {key}")
             })?;
         }
+        anyhow::ensure!(
+            draft.nodes.iter().all(|node| draft.is_certified(&node.certificate)),
+            "node: do not sign this draft, and ask for a new one: a certificate is not signed by the member that it names"
+        );
         let number = draft.epoch_number();
         anyhow::ensure!(
             file.epoch == number,
@@ -467,6 +486,7 @@ impl CharterDraft {
             previous: self.previous.as_ref().map(|charter| BASE64_STANDARD.encode(charter.encode())),
             signed: self.signed.as_ref().map(|signed| BASE64_STANDARD.encode(signed.encode())),
             members: self.members.iter().map(DraftMember::from_charter).collect(),
+            nodes: self.nodes.iter().map(NodeHeads::to_file).collect(),
             revocations: self
                 .revocations
                 .iter()
@@ -490,20 +510,19 @@ impl DraftRevocation {
     fn new(revocation: &Revocation, certificates: &[SignedCertificate]) -> DraftRevocation {
         let of_key = certificates.iter().filter(|signed| signed.certificate().key == revocation.key);
         let certificates = of_key.map(|signed| BASE64_STANDARD.encode(signed.encode())).collect();
-        let last = revocation.last_valid.iter();
-        let last_valid = last.map(|(log, seq, hash)| DraftEntry { log: *log, seq: *seq, hash: *hash }).collect();
         DraftRevocation {
             key: revocation.key,
             node: revocation.name.clone(),
             only_of: revocation.only_of,
             certificates,
-            last_valid,
+            statements: revocation.cut.statements.clone(),
+            last_valid: DraftEntry::list(&revocation.cut),
         }
     }
 
     fn to_charter(&self) -> Revocation {
-        let last_valid = self.last_valid.iter().map(|last| (last.log, last.seq, last.hash)).collect();
-        Revocation { key: self.key, name: self.node.clone(), only_of: self.only_of, last_valid }
+        let cut = DraftEntry::to_cut(&self.last_valid, &self.statements);
+        Revocation { key: self.key, name: self.node.clone(), only_of: self.only_of, cut }
     }
 }
 

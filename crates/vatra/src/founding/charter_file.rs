@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use vatra_model::certificate::SignedCertificate;
-use vatra_model::charter::Charter;
+use vatra_model::charter::{CHARTER_BYTES_MAX, Charter};
 use vatra_node::config::{ConfigFile, NotAdmitted, read_charter};
 
 use super::{lock_files, replace_file};
@@ -60,8 +60,19 @@ pub(crate) fn write_charter(dir: &Path, charter: &Charter) -> anyhow::Result<boo
         let Some(merged) = merged.charter else { return Ok(false) };
         newer = merged;
     }
-    replace_file(&path, &newer.encode()).with_context(|| path.display().to_string())?;
+    replace_file(&path, &encode_within_limit(&newer)?).with_context(|| path.display().to_string())?;
     Ok(true)
+}
+
+/// Encodes `charter`, or fails if nodes would reject it for its size.
+pub(super) fn encode_within_limit(charter: &Charter) -> anyhow::Result<Vec<u8>> {
+    let bytes = charter.encode();
+    anyhow::ensure!(
+        bytes.len() <= CHARTER_BYTES_MAX,
+        "the charter would have {} bytes, but the maximum is {CHARTER_BYTES_MAX}; keep fewer logs with --keep LOG:none",
+        bytes.len()
+    );
+    Ok(bytes)
 }
 
 fn charter_path_and_certificate(dir: &Path) -> anyhow::Result<(PathBuf, SignedCertificate)> {

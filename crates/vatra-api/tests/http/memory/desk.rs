@@ -144,3 +144,21 @@ pub(super) fn diagnosis() -> Diagnosis {
     let node = (origin().node, "kyiv-1".to_owned(), member("UA"));
     Diagnosis::new(node, WallMs(5), RunState::Running, findings)
 }
+
+/// Returns the head of a log with two entries, which reports the entry `seq`.
+pub(super) fn log_head(log: vatra_model::LogId, seq: vatra_model::Seq) -> vatra_api::LogHead {
+    vatra_api::LogHead {
+        log,
+        node: super::origin().node,
+        name: "kyiv-1".to_owned(),
+        member: super::member("UA"),
+        certificate: String::new(),
+        incarnation: Incarnation(255),
+        entries: 2,
+        last: Some(vatra_api::LogEntry { seq, hash: vatra_model::EntryHash([6; 32]) }),
+        ended: None,
+        last_stray: None,
+        statements: Vec::new(),
+        contents: None,
+    }
+}

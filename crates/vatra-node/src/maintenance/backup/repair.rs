@@ -238,10 +238,7 @@ fn scan_store(store: &Store, owner: StoreOwner<'_>, now: WallMs) -> anyhow::Resu
     let mut forgotten = stored_erasure_ledger(old).unwrap_or_default();
     let mut lost = 0;
     for (log, recovered) in &mut logs {
-        let (member, end) = (
-            recovered.checked.certificate.member,
-            charter.log_end(recovered.checked.certificate.member, &recovered.checked.certificate.key, log),
-        );
+        let (member, end) = (recovered.checked.certificate.member, charter.log_end(recovered.checked.writer(), log));
         let is_open = recovered.checked.descriptor.audience == AudienceId::FEDERATION;
         lost += scan_log(old, *log, recovered, &times, now, &mut packer, &mut |located, entry| {
             if is_open && end.is_none_or(|end| end.covers(located.seq, entry.hash())) {

@@ -28,6 +28,7 @@ fn ingest() -> Ingest {
         federation: "test".into(),
         members: vec![member],
         revocations: Vec::new(),
+        cuts: Vec::new(),
         groups: Default::default(),
         retention: None,
     };

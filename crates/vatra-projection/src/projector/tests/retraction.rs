@@ -226,7 +226,7 @@ fn lower_end_retracts_more_changes() {
     assert_eq!(fixture.ingest_charter(&second).len(), 1);
     let mut third = second.current().clone();
     (third.epoch, third.previous) = (2, second.hash());
-    third.revocations[0].last_valid.clear();
+    third.revocations[0].cut.logs.clear();
     let mut charter = second.clone();
     charter.extend(sign_by_both(third)).expect("both members should have signed");
     assert_eq!(fixture.ingest_charter(&charter).len(), 3, "earlier retractions must not be emitted again");

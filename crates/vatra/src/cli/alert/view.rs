@@ -46,6 +46,13 @@ pub(crate) fn print(alert: &Value, out: &mut Printer) -> io::Result<()> {
     if alert.get("cancel_disputed").and_then(Value::as_bool) == Some(true) {
         out.line(&print::health(false, "cancellation disputed: the alert was updated and cancelled concurrently"))?;
     }
+    let standing = match ["end_reason", "owner_status"].map(|name| alert.get(name).and_then(Value::as_str)) {
+        [Some(_), _] => Some("ended because its owner was removed from the federation"),
+        [_, Some("observer")] => Some("the owner is now an observer and can no longer update this alert"),
+        [_, Some(_)] => Some("the owner was removed from the federation; the other writers maintain this alert"),
+        [None, None] => None,
+    };
+    standing.map_or(Ok(()), |standing| out.line(&print::health(false, standing)))?;
     if alert.get("newer_than_node").and_then(Value::as_bool) == Some(true) {
         out.line(&print::health(
             false,

@@ -3,16 +3,22 @@
 //! A review needs only the draft. If a node is selected, the draft is also compared with that node's charter,
 //! certificates and logs, which the drafter cannot influence.
 
+use std::collections::BTreeMap;
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use vatra_model::MemberCode;
 use vatra_model::certificate::{NodeCertificate, SignedCertificate};
-use vatra_model::charter::{Charter, Revocation};
+use vatra_model::charter::{Charter, CharterEpoch, Cut, Revocation};
+use vatra_model::erasure::ChangeRef;
+use vatra_model::{MemberCode, NodeKey};
 use vatra_node::config::{ConfigFile, decode_certificate};
 
+use super::heads::{ListedEntry, ListedLog};
 use crate::cli::api::{Api, ApiError};
-use crate::cli::status::{list, text};
+use crate::cli::status::list;
 use crate::cli::target::Target;
-use crate::founding::charter_changes::{log_ends, revoked_nodes};
+use crate::founding::charter_changes::{abbreviate, revoked_nodes};
 use crate::founding::{CharterDraft, current_charter};
 
 /// Findings that a signer must see before signing a draft.
@@ -20,7 +26,41 @@ pub(super) struct Review {
     /// Verified certificates from the draft and from the selected node.
     pub(super) certificates: Vec<NodeCertificate>,
     pub(super) changes: Vec<String>,
+    /// Descriptions of the selected node's erasures and checkpoints that the draft's cuts keep.
+    pub(super) statements: Vec<String>,
+    /// What the draft's cuts void on the selected node, if it has responded.
+    pub(super) voided: Option<Voided>,
     pub(super) warnings: Vec<String>,
+}
+
+/// Number of stored changes that lose their effect.
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+pub(super) struct Voided {
+    records: u64,
+    edits: u64,
+    responses: u64,
+    /// Changes that the node cannot read, usually because they are sealed to other members.
+    unreadable: u64,
+    /// Whether the numbers are lower bounds.
+    truncated: bool,
+}
+
+impl Voided {
+    fn add(&mut self, more: Voided) {
+        self.records = self.records.saturating_add(more.records);
+        self.edits = self.edits.saturating_add(more.edits);
+        self.responses = self.responses.saturating_add(more.responses);
+        self.unreadable = self.unreadable.saturating_add(more.unreadable);
+        self.truncated |= more.truncated;
+    }
+}
+
+impl fmt::Display for Voided {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Voided { records, edits, responses, unreadable, truncated } = self;
+        let bound = if *truncated { "at least " } else { "" };
+        write!(f, "{bound}{records} records, {edits} edits, {responses} responses and {unreadable} unreadable changes")
+    }
 }
 
 /// Certificates and logs that the selected node knows.
@@ -28,29 +68,32 @@ pub(super) struct Review {
 pub(super) struct Witness {
     /// Certificates, not yet verified.
     pub(super) certificates: Vec<SignedCertificate>,
-    logs: Vec<Value>,
+    pub(super) logs: Vec<ListedLog>,
+    /// Response of `GET /api/v1/status`.
+    status: Value,
     /// Client of the node, if it has responded.
     api: Option<Api>,
     /// Reason why the node has not responded.
-    failure: Option<String>,
+    pub(super) failure: Option<String>,
 }
 
 impl Review {
     /// Reviews `draft`. A node that cannot be queried results in a warning.
     pub(super) fn of(draft: &CharterDraft, target: &Target) -> Review {
-        let witness = if draft.revocations().is_empty() { Witness::default() } else { Witness::query(target) };
+        let epoch = draft.epoch();
+        let has_cuts = !(epoch.revocations.is_empty() && epoch.cuts.is_empty());
+        let witness = if has_cuts { Witness::query(target) } else { Witness::default() };
         let certificates = draft.verified_certificates(&witness.certificates);
         let mut warnings = Vec::from_iter(compare_previous(draft, target));
-        warnings.extend(
-            witness.failure.iter().map(|failure| {
-                format!("the revocations were not compared with the logs of the selected node: {failure}")
-            }),
-        );
-        for revocation in draft.revocations() {
-            warnings.extend(check_owner(draft, revocation, &certificates));
-            warnings.extend(witness.check_entries(revocation));
-        }
-        Review { changes: draft.changes(&certificates), certificates, warnings }
+        warnings.extend(check_member_cuts(draft, &epoch, target));
+        warnings.extend(epoch.revocations.iter().flat_map(|revocation| check_owner(draft, revocation, &certificates)));
+        let changes = draft.changes(&certificates);
+        let mut review = Review { certificates, changes, statements: Vec::new(), voided: None, warnings };
+        let failure = witness.compare(draft, &mut review).err().map(|error| format!("{error:#}")).or(witness.failure);
+        let not_compared =
+            |failure| format!("the cuts were not compared with the logs of the selected node: {failure}");
+        review.warnings.extend(failure.map(not_compared));
+        review
     }
 }
 
@@ -74,40 +117,110 @@ impl Witness {
         let api = target.connect()?;
         let (logs, status) = (api.get("/api/v1/logs")?, api.get("/api/v1/status")?);
         self.certificates.extend(certificates_in(&logs, &status));
-        (self.logs, self.api) = (list(&logs, "logs").to_vec(), Some(api));
+        (self.logs, self.status, self.api) = (ListedLog::list(&logs)?, status, Some(api));
         Ok(())
     }
 
-    /// Returns warnings about stored entries that `revocation` retracts, and about last entries that are not stored.
-    fn check_entries(&self, revocation: &Revocation) -> Vec<String> {
-        let Some(api) = &self.api else { return Vec::new() };
-        let (key, ends) = (revocation.key, log_ends(revocation));
-        let applies = |log: &&Value| {
-            text(log, "node") == key.to_string()
-                && revocation.only_of.is_none_or(|member| text(log, "member") == member.as_str())
-        };
-        let retracted = self.logs.iter().filter(applies).map(|log| {
-            let end = text(log, "log").parse().ok().and_then(|id| ends.get(&id));
-            log["entries"].as_u64().unwrap_or(0).saturating_sub(end.map_or(0, |(seq, _)| seq.0.saturating_add(1)))
-        });
-        let mut warnings = match retracted.fold(0, u64::saturating_add) {
-            0 => Vec::new(),
-            count => vec![format!("this draft retracts {count} of the selected node's stored entries of key {key}")],
-        };
-        for (log, (seq, hash)) in &ends {
-            let is_named = |head: &Value| text(&head["last"], "hash") == hash.to_string();
-            let problem = match api.get(&format!("/api/v1/logs?log={log}&seq={seq}")) {
-                Ok(stored) if list(&stored, "logs").iter().filter(applies).any(is_named) => continue,
-                Ok(_) => "the selected node stores a different entry there".to_owned(),
-                Err(ApiError::Problem(problem)) if problem.status == 404 => {
-                    "the selected node stores no such entry".to_owned()
+    /// Adds to `review` what the draft's cuts keep and void of the node's logs.
+    fn compare(&self, draft: &CharterDraft, review: &mut Review) -> anyhow::Result<()> {
+        let (Some(api), Some(previous)) = (&self.api, draft.previous()) else { return Ok(()) };
+        let next = previous.preview(draft.to_sign()?)?;
+        let (epoch, mut voided) = (next.current(), Voided::default());
+        let mut retracted: BTreeMap<NodeKey, u64> = BTreeMap::new();
+        for log in &self.logs {
+            let (id, writer) = (log.head.log, log.writer());
+            let is_revoked = epoch.revocations.iter().any(|revocation| revocation.key == writer.key);
+            let is_affected = is_revoked || epoch.cuts.iter().any(|cut| cut.member == writer.member);
+            let Some(end) = next.log_end(writer, &id).filter(|_| is_affected) else { continue };
+            let stored = log.highest().map_or(0, |last| last.seq.0.saturating_add(1));
+            if stored > end.height() {
+                *retracted.entry(writer.key).or_default() += stored - end.height();
+                let counted = api.get(&format!("/api/v1/logs?log={id}&from={}", end.height()))?;
+                voided.add(Voided::deserialize(&counted["logs"][0]["contents"])?);
+            }
+            let node = log.certificate.certificate();
+            for statement in &log.head.statements {
+                let subject = format!("{} {} by {} of {}", statement.kind, statement.id, node.node, node.member);
+                let location = ChangeRef { log: id, seq: statement.seq, index: 0, id: statement.id };
+                if next.is_statement_valid(writer, &location) {
+                    review.statements.push(format!("{subject} remains valid"));
+                } else {
+                    review.warnings.push(format!("this draft voids {subject}, which restores what it removed"));
                 }
-                Err(error) => format!("it could not be checked: {error}"),
-            };
-            warnings.push(format!("the draft keeps log {log} of key {key} up to entry {seq}, but {problem}"));
+            }
         }
-        warnings
+        review.voided = Some(voided);
+        review.warnings.extend(retracted.iter().map(|(key, count)| {
+            format!("this draft retracts {count} of the selected node's stored entries of key {key}")
+        }));
+        for Revocation { key, cut, .. } in &epoch.revocations {
+            review.warnings.extend(self.check_ends(api, cut, &format!("key {key}"))?);
+        }
+        for cut in &epoch.cuts {
+            review.warnings.extend(self.check_ends(api, &cut.cut, cut.member.as_str())?);
+            if self.status["behind"][cut.member.as_str()]["entries"].as_u64().is_some_and(|missing| missing > 0) {
+                review.warnings.push(format!(
+                    "the selected node is missing entries of {}, which the draft may retract; wait until it has caught up",
+                    cut.member
+                ));
+            }
+        }
+        Ok(())
     }
+
+    /// Returns a warning if the node does not store all the last valid entries of `cut`, the cut of `subject`.
+    fn check_ends(&self, api: &Api, cut: &Cut, subject: &str) -> anyhow::Result<Option<String>> {
+        let stored: BTreeMap<_, _> = self.logs.iter().map(|log| (log.head.log, &log.head)).collect();
+        let mut unknown = Vec::new();
+        for (log, (seq, hash)) in &cut.logs {
+            let named = Some(ListedEntry { seq: *seq, hash: *hash });
+            let is_stored = match stored.get(log) {
+                None => false,
+                Some(head) if head.last == named || head.last_stray == named => true,
+                Some(_) => match api.get(&format!("/api/v1/logs?log={log}&seq={seq}")) {
+                    Err(ApiError::Problem(problem)) if problem.status == 404 => false,
+                    response => ListedLog::list(&response?)?.iter().any(|listed| listed.head.last == named),
+                },
+            };
+            unknown.extend((!is_stored).then(|| format!("log {log} of {subject} up to entry {seq}")));
+        }
+        Ok((!unknown.is_empty()).then(|| {
+            format!("the draft keeps {}, but the selected node stores no such entry", abbreviate(unknown.into_iter()))
+        }))
+    }
+}
+
+/// Returns warnings about member cuts that keep nothing for lack of log heads, or that make a revocation lapse.
+fn check_member_cuts(draft: &CharterDraft, epoch: &CharterEpoch, target: &Target) -> Vec<String> {
+    let (Some(previous), false) = (draft.previous(), epoch.cuts.is_empty()) else { return Vec::new() };
+    let without_heads = epoch.cuts.iter().map(|cut| cut.member).filter(|_| !draft.has_heads());
+    let mut warnings = Vec::from_iter(without_heads.map(|member| {
+        format!(
+            "ALL RECORDS OF {member} ARE RETRACTED, because the draft records no log heads; to keep them, do not sign it, \
+             and create a new draft with `vatra charter new --dir DIR`"
+        )
+    }));
+    let installed = target.dir.as_deref().and_then(|dir| current_charter(dir).ok());
+    let root = |epoch: &CharterEpoch, member| epoch.member(member).map(|listed| listed.root);
+    for own in installed.iter().flat_map(Charter::own_revocations) {
+        let (member, key) = (own.member, own.revocation.key);
+        if root(previous.current(), member) == root(epoch, member) {
+            continue;
+        }
+        let is_included = epoch.revocations.iter().any(|listed| listed.scope() == (key, Some(member)));
+        warnings.push(if is_included && previous.own_revocations().contains(own) {
+            format!(
+                "the root key of {member} that this draft retires has revoked key {key}, and the draft makes that \
+                 permanent; if a thief signed it, delete its [[revoked]] section from the draft"
+            )
+        } else {
+            format!(
+                "the draft does not include the revocation of key {key} by {member}, which lapses with its root key; \
+                 if it is genuine, create a new draft"
+            )
+        });
+    }
+    warnings
 }
 
 /// Returns the certificates in the responses of `GET /api/v1/logs` and `GET /api/v1/status`, without verifying them.

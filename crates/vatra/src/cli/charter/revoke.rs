@@ -10,9 +10,10 @@ use anyhow::Context;
 use clap::Args;
 use serde_json::Value;
 use vatra_model::certificate::SignedCertificate;
-use vatra_model::charter::{REVOCATION_LOGS_MAX, Revocation};
-use vatra_model::{EntryHash, LogId, MemberCode, NodeKey, Seq};
+use vatra_model::charter::{Cut, Revocation};
+use vatra_model::{ChangeId, EntryHash, LogId, MemberCode, NodeKey, Seq};
 
+use super::heads::{ListedLog, ListedStatement};
 use super::print_draft;
 use super::review::certificates_in;
 use crate::cli::api::Api;
@@ -44,6 +45,27 @@ pub(in crate::cli) struct RevokedNode {
     /// Keep a log valid only up to and including sequence number SEQ. LOG:none invalidates the whole log.
     #[arg(long = "keep", value_name = "LOG:SEQ", value_parser = parse_keep)]
     keep: Vec<(LogId, Option<Seq>)>,
+    /// Keep an erasure or checkpoint valid although its grace period has not ended. `all` keeps all of them.
+    #[arg(long, value_name = "ID", value_parser = parse_statement)]
+    keep_statement: Vec<StatementSelector>,
+    /// Void an erasure or checkpoint although the queried node has already deleted its records.
+    #[arg(long, value_name = "ID")]
+    void_statement: Vec<ChangeId>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum StatementSelector {
+    All,
+    One(ChangeId),
+}
+
+fn parse_statement(text: &str) -> Result<StatementSelector, String> {
+    match text {
+        "all" => Ok(StatementSelector::All),
+        id => {
+            id.parse().map(StatementSelector::One).map_err(|error| format!("expected a statement ID or `all`: {error}"))
+        }
+    }
 }
 
 fn parse_keep(text: &str) -> Result<(LogId, Option<Seq>), String> {
@@ -72,6 +94,7 @@ pub(in crate::cli) struct RevocationPlan {
 struct LogCutoff {
     log: LogId,
     last: Option<(Seq, EntryHash)>,
+    statements: Vec<ListedStatement>,
 }
 
 pub(super) fn run(args: &RevokeArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
@@ -105,15 +128,32 @@ pub(in crate::cli) fn plan_revocation(args: &RevokedNode, target: &Target) -> an
             None => None,
         };
     }
-    let last_valid = plan.logs.iter().filter_map(|cutoff| cutoff.last.map(|(seq, hash)| (cutoff.log, seq, hash)));
-    let last_valid: Vec<_> = last_valid.collect();
-    anyhow::ensure!(
-        last_valid.len() <= REVOCATION_LOGS_MAX,
-        "{} has {} logs, but a revocation can list at most {REVOCATION_LOGS_MAX}; drop some with --keep LOG:none",
-        args.node,
-        last_valid.len()
-    );
-    plan.revocation.last_valid = last_valid;
+    let kept = args.keep_statement.iter().filter_map(|selector| match selector {
+        StatementSelector::One(id) => Some(("--keep-statement", id)),
+        StatementSelector::All => None,
+    });
+    for (option, id) in kept.chain(args.void_statement.iter().map(|id| ("--void-statement", id))) {
+        if !plan.logs.iter().flat_map(|cutoff| &cutoff.statements).any(|statement| statement.id == *id) {
+            return Err(usage(format!(
+                "{option} {id}: the queried node has no such valid statement by {}; GET /api/v1/logs lists them",
+                args.node
+            )));
+        }
+    }
+    for LogCutoff { log, last, statements } in &plan.logs {
+        let Some((seq, hash)) = *last else { continue };
+        // A thief may have signed a statement that is still in its grace period, so keeping it must be a decision.
+        let is_kept = |statement: &&ListedStatement| {
+            let is_selected = |selector| args.keep_statement.contains(&selector);
+            statement.seq <= seq
+                && !args.void_statement.contains(&statement.id)
+                && (statement.deleted
+                    || is_selected(StatementSelector::All)
+                    || is_selected(StatementSelector::One(statement.id)))
+        };
+        plan.revocation.cut.logs.insert(*log, (seq, hash));
+        plan.revocation.cut.statements.extend(statements.iter().filter(is_kept).map(|statement| statement.id));
+    }
     Ok(plan)
 }
 
@@ -122,12 +162,21 @@ impl RevocationPlan {
     pub(in crate::cli) fn print(&self, written: &Revocation, out: &mut Printer) -> anyhow::Result<()> {
         print::hint("if the node had a sealing key, its member must also rotate that key with `vatra member rekey`");
         let rows = self.logs.iter().map(|cutoff| {
-            let kept = written.last_valid.iter().find(|(log, _, _)| *log == cutoff.log);
-            let kept = kept.map_or_else(|| "none".to_owned(), |(_, seq, _)| format!("0 to {seq}"));
+            let kept =
+                written.cut.logs.get(&cutoff.log).map_or_else(|| "none".to_owned(), |(seq, _)| format!("0 to {seq}"));
             vec![cutoff.log.to_string(), kept]
         });
         out.line(&format!("revoking node key {}; these entries remain valid:", written.key))?;
         out.table(&["log", "entries"], rows.collect())?;
+        let statements = self.logs.iter().flat_map(|cutoff| &cutoff.statements);
+        let rows = Vec::from_iter(statements.map(|statement| {
+            let verdict = if written.cut.statements.contains(&statement.id) { "valid" } else { "void" };
+            vec![statement.id.to_string(), statement.kind.clone(), verdict.to_owned()]
+        }));
+        if !rows.is_empty() {
+            out.table(&["statement", "kind", "verdict"], rows)?;
+            print::hint("a void statement no longer hides its records; erase them again if it was genuine");
+        }
         if self.logs.is_empty() {
             print::hint("the queried node has no logs of this key, so none of its entries remain valid");
         }
@@ -176,16 +225,16 @@ fn resolve_node(api: &Api, node: &str) -> anyhow::Result<RevocationPlan> {
             )));
         }
     };
-    let of_key = logs.iter().filter(|log| text(log, "node") == key.to_string());
-    let held = of_key.map(|log| {
-        let id = text(log, "log").parse().context("response contains an invalid log ID")?;
-        Ok(LogCutoff { log: id, last: last_entry(log)? })
-    });
-    let held = held.collect::<anyhow::Result<_>>()?;
+    let of_key = ListedLog::list(&response)?.into_iter().filter(|log| log.writer().key == key).map(|log| log.head);
+    let held = Vec::from_iter(of_key.map(|head| LogCutoff {
+        log: head.log,
+        last: head.last.map(|last| (last.seq, last.hash)),
+        statements: head.statements,
+    }));
     let name = owner.as_ref().map(|(name, member)| format!("{name} of {member}"));
     let member =
         owner.map(|(_, member)| member.parse()).transpose().context("response contains an invalid member code")?;
-    let revocation = Revocation { key, name: name.unwrap_or_default(), only_of: None, last_valid: Vec::new() };
+    let revocation = Revocation { key, name: name.unwrap_or_default(), only_of: None, cut: Cut::default() };
     let mut certificates = certificates_in(&response, &status);
     certificates.retain(|signed| signed.certificate().key == key);
     Ok(RevocationPlan { revocation, member, certificates, logs: held })

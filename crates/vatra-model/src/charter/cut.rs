@@ -1,0 +1,153 @@
+//! Cuts: what remains valid when a right to write ends (ADR 0070).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use minicbor::encode::Write;
+use minicbor::{Decoder, Encoder};
+
+use super::epoch::{decode_code, expect_array};
+use super::{CHARTER_BYTES_MAX, CharterError, TRUSTED_NODES_MAX};
+use crate::cbor;
+use crate::certificate::SignedCertificate;
+use crate::ids::{ChangeId, EntryHash, LogId, MemberCode, Seq};
+
+/// The entries and statements that remain valid when a right to write ends. The default keeps nothing.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Cut {
+    /// Sequence number and hash of the last valid entry of each log. Logs that are not listed have no valid entries.
+    pub logs: BTreeMap<LogId, (Seq, EntryHash)>,
+    /// Change ids of the erasures and checkpoints that remain valid. All others are void, even in a valid entry.
+    pub statements: BTreeSet<ChangeId>,
+}
+
+/// The cut of a member that an epoch removes, demotes to observer or gives a new root key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MemberCut {
+    /// The affected member.
+    pub member: MemberCode,
+    /// Nodes that remain admitted under the new root key, and whose logs are not cut. At most [`TRUSTED_NODES_MAX`].
+    pub trusted: Vec<SignedCertificate>,
+    /// What remains valid of the member's other logs, except those that an earlier member cut has ended.
+    pub cut: Cut,
+}
+
+/// The end of a log that a cut applies to.
+///
+/// Entries up to the last valid entry remain valid. Later entries have no effect, and neither does a different entry
+/// with the same sequence number (guarantee S11 in `docs/concepts/guarantees.md`).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bincode::Encode, bincode::Decode)]
+pub struct LogEnd {
+    /// Sequence number and hash of the last valid entry, or `None` if the log has no valid entries.
+    pub last: Option<(Seq, EntryHash)>,
+}
+
+impl LogEnd {
+    /// Returns the first sequence number past the end of the log.
+    #[must_use]
+    pub fn height(&self) -> u64 {
+        self.last.map_or(0, |(last, _)| last.0.saturating_add(1))
+    }
+
+    /// Returns whether an entry precedes the last valid entry or is that entry.
+    #[must_use]
+    pub fn covers(&self, seq: Seq, hash: EntryHash) -> bool {
+        self.last.is_some_and(|(last, last_hash)| seq < last || (seq == last && hash == last_hash))
+    }
+
+    /// Returns whether `next`, the end under a later charter, makes entries valid that are past this end.
+    ///
+    /// This happens if a unilateral revocation lapses, or if a rival epoch replaces the newest one.
+    #[must_use]
+    pub fn is_raised_by(&self, next: Option<LogEnd>) -> bool {
+        next.is_none_or(|next| next.height() > self.height())
+    }
+}
+
+impl FromIterator<(LogId, Seq, EntryHash)> for Cut {
+    /// Builds a cut that keeps each log up to the given entry, and keeps no statements.
+    fn from_iter<I: IntoIterator<Item = (LogId, Seq, EntryHash)>>(logs: I) -> Cut {
+        Cut { logs: logs.into_iter().map(|(log, seq, hash)| (log, (seq, hash))).collect(), ..Cut::default() }
+    }
+}
+
+impl Cut {
+    /// Removes everything that `other` does not keep. Ends are compared by sequence number, and then by hash.
+    pub fn intersect(&mut self, other: &Cut) {
+        self.logs.retain(|log, end| other.logs.get(log).map(|other| *end = (*end).min(*other)).is_some());
+        self.statements.retain(|id| other.statements.contains(id));
+    }
+
+    /// Adds the logs and statements of `other`, which must be a cut of different logs.
+    pub fn append(&mut self, other: &Cut) {
+        self.logs.extend(&other.logs);
+        self.statements.extend(&other.statements);
+    }
+
+    /// Returns whether `other` keeps everything that this cut keeps.
+    pub(super) fn is_within(&self, other: &Cut) -> bool {
+        self.logs.iter().all(|(log, end)| other.logs.get(log).is_some_and(|other| end <= other))
+            && self.statements.is_subset(&other.statements)
+    }
+
+    /// Encodes `[[[log, seq, hash], ..], [statement, ..]]`.
+    pub(super) fn encode<W: Write>(&self, e: &mut Encoder<W>) -> Result<(), minicbor::encode::Error<W::Error>> {
+        e.array(2)?.array(self.logs.len() as u64)?;
+        for (log, (seq, hash)) in &self.logs {
+            e.array(3)?.bytes(&log.0)?.u64(seq.0)?.bytes(&hash.0)?;
+        }
+        e.array(self.statements.len() as u64)?;
+        self.statements.iter().try_for_each(|id| e.bytes(&id.0).map(drop))
+    }
+
+    /// Decodes a cut. Its length is bounded only by the size of the input.
+    pub(super) fn decode(d: &mut Decoder<'_>) -> Result<Cut, CharterError> {
+        let unsorted = CharterError::Malformed { what: "a cut must be sorted and free of duplicates" };
+        expect_array(d, "cut", 2)?;
+        let mut cut = Cut::default();
+        for _ in 0..cbor::array(d, "logs of a cut", CHARTER_BYTES_MAX)? {
+            expect_array(d, "log of a cut", 3)?;
+            let log = LogId(cbor::fixed(d, "log of a cut")?);
+            if cut.logs.last_key_value().is_some_and(|(last, _)| *last >= log) {
+                return Err(unsorted);
+            }
+            let seq = Seq(cbor::unsigned(d, "last valid seq")?);
+            cut.logs.insert(log, (seq, EntryHash(cbor::fixed(d, "last valid hash")?)));
+        }
+        for _ in 0..cbor::array(d, "statements of a cut", CHARTER_BYTES_MAX)? {
+            let id = ChangeId(cbor::fixed(d, "statement of a cut")?);
+            if cut.statements.last().is_some_and(|last| *last >= id) {
+                return Err(unsorted);
+            }
+            cut.statements.insert(id);
+        }
+        Ok(cut)
+    }
+}
+
+impl MemberCut {
+    /// Encodes `[member, [certificate, ..], cut]`.
+    pub(super) fn encode<W: Write>(&self, e: &mut Encoder<W>) -> Result<(), minicbor::encode::Error<W::Error>> {
+        e.array(3)?.str(self.member.as_str())?.array(self.trusted.len() as u64)?;
+        for certificate in &self.trusted {
+            e.bytes(&certificate.encode())?;
+        }
+        self.cut.encode(e)
+    }
+
+    /// Returns whether the next item is a member cut. A revocation starts with a byte string instead of a text.
+    pub(super) fn is_next(d: &Decoder<'_>) -> bool {
+        let mut probe = d.clone();
+        probe.array().is_ok() && probe.str().is_ok()
+    }
+
+    pub(super) fn decode(d: &mut Decoder<'_>) -> Result<MemberCut, CharterError> {
+        expect_array(d, "member cut", 3)?;
+        let member = decode_code(d)?;
+        let mut trusted = Vec::new();
+        for _ in 0..cbor::array(d, "trusted nodes", TRUSTED_NODES_MAX)? {
+            let certificate = d.bytes().ok().and_then(|bytes| SignedCertificate::decode(bytes).ok());
+            trusted.push(certificate.ok_or(CharterError::Malformed { what: "certificate of a trusted node" })?);
+        }
+        Ok(MemberCut { member, trusted, cut: Cut::decode(d)? })
+    }
+}

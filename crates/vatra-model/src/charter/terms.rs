@@ -1,0 +1,230 @@
+//! Terms of membership, and the validity of logs and statements under the charter's cuts (ADR 0070).
+//!
+//! Each [`MemberCut`] ends a term of its member and starts the next one. A log belongs to the term that its incarnation
+//! names. The log id covers the incarnation, so a relay cannot move a log to another term.
+
+use std::collections::BTreeMap;
+
+use super::{AdmitError, Charter, CharterEpoch, CharterError, Cut, LogEnd, MemberCut, MemberRole};
+use crate::certificate::{NodeCertificate, SignedCertificate};
+use crate::erasure::ChangeRef;
+use crate::ids::{Incarnation, LogId, MemberCode, NodeKey, RootKey};
+
+/// Number of random bits in an incarnation of a term other than 0. The term and [`TERM_MARKER`] precede them.
+const RANDOM_BITS: u32 = 42;
+/// Number of bits of the term, which is less than the number of epochs.
+const TERM_BITS: u32 = 10;
+/// The top 12 bits of an incarnation of a term other than 0.
+const TERM_MARKER: u64 = 0xfff;
+
+const _: () = assert!(super::CHARTER_EPOCHS_MAX <= 1 << TERM_BITS);
+
+/// The writer of a log, as far as it determines which cuts apply.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Writer {
+    /// Member that certified the node.
+    pub member: MemberCode,
+    /// Key of the node.
+    pub key: NodeKey,
+    /// Term of the member in which the log was opened.
+    pub term: u16,
+}
+
+/// The terms of every member that any epoch lists, oldest first.
+pub(super) type Terms = BTreeMap<MemberCode, Vec<Term>>;
+
+/// The epochs between two cuts of a member.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Term {
+    /// The member's root key, or `None` if no epoch of the term lists the member.
+    root: Option<RootKey>,
+    /// Certificates that an earlier root key signed and that remain admitted.
+    trusted: Vec<SignedCertificate>,
+    /// Whether any epoch of the term lists the member as a full member.
+    is_full_member: bool,
+    /// Index of the epoch whose cut ends the term.
+    ended_by: Option<usize>,
+}
+
+impl Incarnation {
+    /// Builds an incarnation of `term` from a random number.
+    #[must_use]
+    pub fn in_term(random: u64, term: u16) -> Incarnation {
+        match term {
+            0 if Incarnation(random).term() == 0 => Incarnation(random),
+            0 => Incarnation(random >> 1),
+            _ => {
+                let prefix = (TERM_MARKER << TERM_BITS) | u64::from(term);
+                Incarnation((prefix << RANDOM_BITS) | (random % (1 << RANDOM_BITS)))
+            }
+        }
+    }
+
+    /// Returns the term of its member in which the incarnation was opened.
+    #[must_use]
+    pub fn term(self) -> u16 {
+        let prefix = self.0 >> RANDOM_BITS;
+        u16::try_from(prefix.saturating_sub(TERM_MARKER << TERM_BITS)).expect("a term has 10 bits")
+    }
+}
+
+impl Writer {
+    /// Returns the writer of the log that `node` opened in `incarnation`.
+    #[must_use]
+    pub fn new(node: &NodeCertificate, incarnation: Incarnation) -> Writer {
+        Writer { member: node.member, key: node.key, term: incarnation.term() }
+    }
+}
+
+impl CharterEpoch {
+    /// Returns the members for which this epoch must state a cut, in code order: those that it removes, demotes to
+    /// observer or gives a new root key.
+    #[must_use]
+    pub fn members_to_cut(&self, previous: &CharterEpoch) -> Vec<MemberCode> {
+        let cut = previous.members.iter().filter(|old| {
+            self.member(old.code).is_none_or(|new| new.root != old.root) || self.demotes(previous, old.code)
+        });
+        cut.map(|member| member.code).collect()
+    }
+
+    /// Returns whether this epoch's cut of `member` may list trusted nodes, because it only replaces the root key.
+    #[must_use]
+    pub fn may_trust_nodes(&self, previous: &CharterEpoch, member: MemberCode) -> bool {
+        self.member(member).is_some() && !self.demotes(previous, member)
+    }
+
+    /// Returns whether this epoch lists `member` as a full member.
+    #[must_use]
+    pub fn is_full_member(&self, member: MemberCode) -> bool {
+        self.member(member).is_some_and(|listed| listed.role == MemberRole::Member)
+    }
+
+    fn demotes(&self, previous: &CharterEpoch, member: MemberCode) -> bool {
+        previous.is_full_member(member) && !self.is_full_member(member)
+    }
+}
+
+impl Charter {
+    /// Returns the current term of `member`, which is the number of its cuts so far.
+    #[must_use]
+    pub fn term(&self, member: MemberCode) -> u16 {
+        u16::try_from(self.terms_of(member).len().saturating_sub(1)).expect("there are fewer terms than epochs")
+    }
+
+    /// Checks that the root key of the member in `term` signed `certificate`, or that the term trusts it.
+    ///
+    /// # Errors
+    /// Returns an [`AdmitError`] if the member is not listed in such a term, or if the certificate is not valid in it.
+    pub fn admit_in_term(&self, certificate: &SignedCertificate, term: u16) -> Result<(), AdmitError> {
+        let member = certificate.certificate().member;
+        match self.terms_of(member).get(usize::from(term)) {
+            Some(term) if term.trusted.contains(certificate) => Ok(()),
+            Some(Term { root: Some(root), .. }) => Ok(certificate.verify(root)?),
+            _ => Err(AdmitError::UnknownMember(member)),
+        }
+    }
+
+    /// Returns the member cut that ends the logs of `writer`: the first since their term that does not trust its key.
+    #[must_use]
+    pub fn member_cut(&self, writer: Writer) -> Option<&MemberCut> {
+        let ends = self.terms_of(writer.member).iter().skip(writer.term.into()).filter_map(|term| term.ended_by);
+        ends.filter_map(|index| self.epochs[index].epoch.cuts.iter().find(|cut| cut.member == writer.member))
+            .find(|cut| cut.trusted.iter().all(|node| node.certificate().key != writer.key))
+    }
+
+    /// Returns the end of a log of `writer`: the lowest end in any cut that applies, or `None` if none does.
+    #[must_use]
+    pub fn log_end(&self, writer: Writer, log: &LogId) -> Option<LogEnd> {
+        self.cuts_of(writer).map(|cut| cut.logs.get(log).copied()).min().map(|last| LogEnd { last })
+    }
+
+    /// Returns whether the erasure or checkpoint at `statement`, in a log of `writer`, is valid.
+    ///
+    /// It is valid if every cut that applies to the log reaches its entry and lists its id.
+    #[must_use]
+    pub fn is_statement_valid(&self, writer: Writer, statement: &ChangeRef) -> bool {
+        self.cuts_of(writer).all(|cut| {
+            cut.statements.contains(&statement.id)
+                && cut.logs.get(&statement.log).is_some_and(|(last, _)| statement.seq <= *last)
+        })
+    }
+
+    /// Returns whether any epoch has removed `member` or demoted it to observer.
+    #[must_use]
+    pub fn has_ever_left(&self, member: MemberCode) -> bool {
+        let mut ends = self.terms_of(member).iter().filter_map(|term| term.ended_by);
+        ends.any(|index| !self.epochs[index].epoch.is_full_member(member))
+    }
+
+    /// Returns whether a record that `owner` created in `term` has lost all its writers: some later epoch does not list
+    /// the owner, and lists none of `writers` as a full member. Readmission does not change the result.
+    #[must_use]
+    pub fn is_orphaned(&self, owner: MemberCode, term: u16, writers: &[MemberCode]) -> bool {
+        let Some(first) = self.terms_of(owner).get(usize::from(term)).and_then(|term| term.ended_by) else {
+            return false;
+        };
+        self.epochs[first..]
+            .iter()
+            .map(|signed| &signed.epoch)
+            .any(|epoch| epoch.member(owner).is_none() && writers.iter().all(|writer| !epoch.is_full_member(*writer)))
+    }
+
+    fn terms_of(&self, member: MemberCode) -> &[Term] {
+        self.terms.get(&member).map_or(&[], Vec::as_slice)
+    }
+
+    /// Returns every cut that applies to the logs of `writer`.
+    fn cuts_of(&self, writer: Writer) -> impl Iterator<Item = &Cut> {
+        static NOTHING: Cut = Cut { logs: BTreeMap::new(), statements: std::collections::BTreeSet::new() };
+        // A demoted member must not write in the term that its demotion starts. `log_role` covers the first term.
+        let term = self.terms_of(writer.member).get(usize::from(writer.term));
+        let is_observer = writer.term > 0 && term.is_none_or(|term| !term.is_full_member);
+        self.revocation_cuts(writer.member, writer.key)
+            .chain(self.member_cut(writer).map(|cut| &cut.cut))
+            .chain(is_observer.then_some(&NOTHING))
+    }
+
+    /// Checks that `next` states exactly the cuts that its changes require, and trusts only admitted nodes.
+    pub(super) fn check_cuts(&self, next: &CharterEpoch) -> Result<(), CharterError> {
+        let rule = |problem: String| Err(CharterError::Rule { epoch: next.epoch, problem });
+        if !next.cuts.iter().map(|cut| cut.member).eq(next.members_to_cut(self.current())) {
+            return rule(
+                "there must be one cut for each member that is removed, demoted or given a new root key, and no other"
+                    .into(),
+            );
+        }
+        for MemberCut { member, trusted, .. } in &next.cuts {
+            if !trusted.is_empty() && !next.may_trust_nodes(self.current(), *member) {
+                return rule(format!("{member} loses its right to write, so none of its nodes can remain trusted"));
+            }
+            let is_admitted = |node: &SignedCertificate| {
+                node.certificate().member == *member && self.admit_in_term(node, self.term(*member)).is_ok()
+            };
+            if !trusted.iter().all(is_admitted) {
+                return rule(format!("a trusted node of {member} has no valid certificate in the previous epoch"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Updates the terms with the newest epoch.
+    pub(super) fn index_terms(&mut self) {
+        let index = self.epochs.len() - 1;
+        let epoch = &self.epochs[index].epoch;
+        for cut in &epoch.cuts {
+            let terms = self.terms.entry(cut.member).or_default();
+            terms.last_mut().into_iter().for_each(|term| term.ended_by = Some(index));
+            terms.push(Term { trusted: cut.trusted.clone(), ..Term::default() });
+        }
+        for member in &epoch.members {
+            let terms = self.terms.entry(member.code).or_insert_with(|| vec![Term::default()]);
+            let Some((term, earlier)) = terms.split_last_mut() else { continue };
+            term.root = Some(member.root);
+            term.is_full_member |= member.role == MemberRole::Member;
+            // A demotion or a readmission with the same root key admits the same nodes as before.
+            if let Some(previous) = earlier.last().filter(|previous| previous.root == term.root) {
+                term.trusted.clone_from(&previous.trusted);
+            }
+        }
+    }
+}

@@ -1,0 +1,180 @@
+//! Cuts of node keys and members, and terms of membership.
+
+use proptest::prelude::*;
+
+use super::*;
+use crate::erasure::ChangeRef;
+use crate::ids::{ChangeId, Incarnation};
+
+const LOG: LogId = LogId([1; 16]);
+
+fn code(text: &str) -> MemberCode {
+    text.parse().expect("valid member code")
+}
+
+/// Returns a certificate of UA for the key with the seed `key`, signed by the root key with the seed `signer`.
+fn certificate(key: u8, signer: u8) -> SignedCertificate {
+    let (site, node, key) = ("kyiv".into(), "kyiv-1".into(), root(key).node_key());
+    let unsigned = NodeCertificate { member: code("UA"), site, node, key, not_before: WallMs(0), serial: 1 };
+    unsigned.sign(&root(signer)).expect("valid names")
+}
+
+fn writer(key: u8, term: u16) -> Writer {
+    Writer { member: code("UA"), key: root(key).node_key(), term }
+}
+
+fn cut_at(seq: u64) -> Cut {
+    [(LOG, Seq(seq), EntryHash([2; 32]))].into_iter().collect()
+}
+
+fn long_cut(logs: u32) -> Cut {
+    (0..logs).map(|log| (LogId(u128::from(log).to_be_bytes()), Seq(300), EntryHash([2; 32]))).collect()
+}
+
+fn height(charter: &Charter, writer: Writer) -> Option<u64> {
+    charter.log_end(writer, &LOG).map(|end| end.height())
+}
+
+/// Returns `charter` with one more epoch, which LT and PL sign.
+fn amended(charter: &Charter, change: impl FnOnce(&mut CharterEpoch)) -> Result<Charter, CharterError> {
+    let mut longer = charter.clone();
+    longer.extend(signed(next(charter, change), &[2, 3]))?;
+    assert_eq!(Charter::decode(&longer.encode()).as_ref(), Ok(&longer));
+    Ok(longer)
+}
+
+fn replace_root(epoch: &mut CharterEpoch, seed: u8, trusted: Vec<SignedCertificate>, cut: Cut) {
+    epoch.members[3] = member("UA", seed, MemberRole::Member);
+    epoch.cuts = vec![MemberCut { member: code("UA"), trusted, cut }];
+}
+
+fn revocation(key: u8, cut: Cut) -> OwnRevocation {
+    let revocation = Revocation { key: root(key).node_key(), name: String::new(), only_of: None, cut };
+    OwnRevocation::sign(two_of_three().founding_hash(), code("UA"), revocation, &root(1)).expect("valid name")
+}
+
+#[test]
+fn replaced_root_key_certifies_nothing_new() {
+    let second = amended(&two_of_three(), |epoch| replace_root(epoch, 5, vec![certificate(90, 1)], cut_at(4))).unwrap();
+    assert_eq!([90, 91].map(|key| second.admit(&certificate(key, 1)).is_ok()), [true, false]);
+    assert_eq!([writer(90, 0), writer(91, 0), writer(92, 1)].map(|of| height(&second, of)), [None, Some(5), None]);
+    assert_eq!(second.log_end(writer(91, 0), &LogId([9; 16])), Some(LogEnd { last: None }));
+    assert!(second.admit_in_term(&certificate(92, 5), 1).is_ok());
+    assert!(second.admit_in_term(&certificate(92, 1), 1).is_err(), "the old root key cannot describe a new log");
+    assert!(second.admit_in_term(&certificate(92, 5), 2).is_err(), "the term does not exist yet");
+
+    // The next cut applies to the trusted node, and need not repeat the logs that the first cut has ended.
+    let third = amended(&second, |epoch| replace_root(epoch, 6, vec![], cut_at(1))).unwrap();
+    assert_eq!([writer(90, 0), writer(91, 0), writer(92, 1)].map(|of| height(&third, of)), [Some(2), Some(5), Some(2)]);
+    assert!(third.admit(&certificate(90, 1)).is_err());
+}
+
+#[test]
+fn epoch_must_state_exactly_the_required_cuts() {
+    let charter = two_of_three();
+    let is_rejected = |epoch| matches!(charter.clone().extend(signed(epoch, &[2, 3])), Err(CharterError::Rule { .. }));
+    let changes: [fn(&mut CharterEpoch); 3] = [
+        |epoch| drop(epoch.members.pop()),
+        |epoch| epoch.members[3].role = MemberRole::Observer,
+        |epoch| epoch.members[3] = member("UA", 5, MemberRole::Member),
+    ];
+    for (index, change) in changes.into_iter().enumerate() {
+        let mut epoch = next(&charter, change);
+        assert!(!is_rejected(epoch.clone()) && is_rejected(CharterEpoch { cuts: vec![], ..epoch.clone() }));
+        epoch.cuts[0].trusted = vec![certificate(90, 1)];
+        assert_eq!(is_rejected(epoch.clone()), index < 2, "only a root key replacement can trust nodes");
+        epoch.cuts[0].trusted = vec![certificate(90, 2)];
+        assert!(is_rejected(epoch), "a trusted node needs a valid certificate");
+    }
+    assert!(is_rejected(next(&charter, |epoch| epoch.cuts = vec![empty_cut("UA")])));
+}
+
+#[test]
+fn statement_is_valid_only_if_every_cut_lists_it() {
+    let statement = |seq, id| ChangeRef { log: LOG, seq: Seq(seq), index: 0, id: ChangeId([id; 16]) };
+    let keeping = |ids: &[u8]| Cut { statements: ids.iter().map(|id| ChangeId([*id; 16])).collect(), ..cut_at(4) };
+    let valid = |charter: &Charter| {
+        [(1, 1), (2, 2), (3, 3), (5, 4)].map(|(seq, id)| charter.is_statement_valid(writer(90, 0), &statement(seq, id)))
+    };
+    let mut charter = two_of_three();
+    assert_eq!(valid(&charter), [true; 4]);
+    assert_eq!(charter.revoke(revocation(90, keeping(&[1, 2, 4]))), Ok(true));
+    assert_eq!(valid(&charter), [true, true, false, false]);
+    assert_eq!(charter.revoke(revocation(90, keeping(&[1, 2, 3, 4]))), Ok(false), "a cut never grows");
+    let replaced = amended(&charter, |epoch| replace_root(epoch, 5, vec![], keeping(&[2, 3]))).unwrap();
+    assert_eq!(valid(&replaced), [false, true, false, false]);
+}
+
+#[test]
+fn revocation_by_replaced_root_key_lapses_in_any_order() {
+    let replaced =
+        amended(&two_of_three(), |epoch| replace_root(epoch, 5, vec![certificate(90, 1)], cut_at(4))).unwrap();
+    let mut lagging = two_of_three();
+    lagging.revoke(revocation(90, Cut::default())).unwrap();
+    assert_eq!(replaced.merged(&lagging.encode()).unwrap().charter, None);
+    assert_eq!(lagging.merged(&replaced.encode()).unwrap().charter, Some(replaced));
+}
+
+#[test]
+fn long_cut_is_stated_once() {
+    let mut charter = two_of_three();
+    charter.revoke(revocation(90, long_cut(10_000))).unwrap();
+    let size = charter.encode().len();
+    let later = amended(&amended(&charter, |_| {}).unwrap(), |_| {}).unwrap();
+    assert!(later.encode().len() < size + 2_000);
+    assert_eq!(later.log_end(writer(90, 0), &LogId(9_999_u128.to_be_bytes())).map(|end| end.height()), Some(301));
+}
+
+#[test]
+fn unilateral_revocations_of_one_member_are_bounded() {
+    let mut charter = two_of_three();
+    charter.revoke(revocation(90, long_cut(10_000))).unwrap();
+    assert!(matches!(charter.revoke(revocation(91, long_cut(10_000))), Err(CharterError::Own { .. })));
+    let mut charter = amended(&charter, |_| {}).unwrap();
+    assert_eq!(charter.revoke(revocation(91, long_cut(10_000))), Ok(true), "an epoch frees the budget");
+
+    let mut charter = two_of_three();
+    (0..=u8::MAX).for_each(|key| assert_eq!(charter.revoke(revocation(key, cut_at(4))), Ok(true)));
+    assert!(matches!(charter.revoke(revocation(0, long_cut(1))), Err(CharterError::Own { .. })));
+    assert_eq!(amended(&charter, |_| {}).unwrap().current().revocations.len(), OWN_REVOCATIONS_MAX);
+}
+
+#[test]
+fn records_stay_orphaned_after_readmission() {
+    let (ua, lt) = (code("UA"), code("LT"));
+    let removed = amended(&two_of_three(), |epoch| drop(epoch.members.pop())).unwrap();
+    let back = amended(&removed, |epoch| epoch.members.push(member("UA", 1, MemberRole::Member))).unwrap();
+    for charter in [&removed, &back] {
+        assert!(charter.is_orphaned(ua, 0, &[ua]) && charter.is_orphaned(ua, 0, &[code("NATO"), ua]));
+        assert!(!charter.is_orphaned(ua, 0, &[lt, ua]) && !charter.is_orphaned(ua, 1, &[ua]));
+    }
+    assert_eq!([&removed, &back].map(|charter| height(charter, writer(90, 1))), [Some(0), None]);
+    let both_removed = amended(&removed, |epoch| drop(epoch.members.remove(0))).unwrap();
+    assert!(both_removed.is_orphaned(ua, 0, &[lt, ua]));
+    let demoted = amended(&two_of_three(), |epoch| epoch.members[3].role = MemberRole::Observer).unwrap();
+    assert!(demoted.has_ever_left(ua) && !demoted.is_orphaned(ua, 0, &[ua]));
+    assert_eq!([0, 1].map(|term| height(&demoted, writer(90, term))), [Some(0); 2]);
+}
+
+proptest! {
+    #[test]
+    fn incarnation_names_its_term(random in prop_oneof![any::<u64>(), (u64::MAX << 52)..], term in 0..1024_u16) {
+        prop_assert_eq!(Incarnation::in_term(random, term).term(), term);
+        prop_assert_eq!(Incarnation::in_term(random, 0).term(), 0);
+    }
+
+    #[test]
+    fn cut_round_trips_and_intersection_keeps_less(
+        items in prop::array::uniform2(prop::collection::vec((0..8_u8, 0..4_u64, 0..2_u8), 0..8)),
+    ) {
+        let [one, other] = items.map(|items| Cut {
+            statements: items.iter().map(|(id, ..)| ChangeId([*id; 16])).collect(),
+            ..items.iter().map(|(log, seq, hash)| (LogId([*log; 16]), Seq(*seq), EntryHash([*hash; 32]))).collect()
+        });
+        prop_assert_eq!(Cut::decode(&mut minicbor::Decoder::new(&encoded(|e| one.encode(e)))), Ok(one.clone()));
+        let (mut both, mut reversed) = (one.clone(), other.clone());
+        both.intersect(&other);
+        reversed.intersect(&one);
+        prop_assert!(both == reversed && both.is_within(&one) && both.is_within(&other));
+    }
+}

@@ -1,0 +1,129 @@
+//! Notices for records that a member's removal or demotion ends or marks (ADR 0070).
+//!
+//! Views reflect a charter as soon as it is applied. A scan of the stream then emits a notice for each record whose
+//! view differs from its latest event. The scan is idempotent, so only its completion is stored.
+
+use std::collections::BTreeSet;
+
+use vatra_model::charter::Charter;
+use vatra_model::schema::enums::AlertStatus;
+use vatra_model::view::Summary;
+use vatra_model::{MemberCode, Position, RecordKind};
+use vatra_store::{ReadError, Snapshot, StreamRow};
+use vatra_stream::EventType;
+
+use super::Projector;
+use super::round::Round;
+use crate::Result;
+use crate::error::Context;
+use crate::expiry;
+use crate::views::{all_positions, event_kind, event_type};
+
+/// Key of the index row that holds the hash of the last epoch for which all notices were emitted.
+const DONE_KEY: &[u8] = b"departures";
+/// Maximum number of stream rows that one commit scans.
+const ROWS_MAX: usize = if cfg!(test) { 8 } else { 4096 };
+/// Maximum number of records that one commit examines.
+const RECORDS_MAX: usize = if cfg!(test) { 3 } else { 256 };
+
+/// The progress of a scan.
+#[derive(Clone, Debug)]
+pub(super) struct DepartureScan {
+    /// The hash of the epoch that caused the scan.
+    epoch: [u8; 32],
+    /// The members whose records are examined.
+    owners: BTreeSet<MemberCode>,
+    after: Position,
+    /// Whether a record could not be read. The scan is then repeated at the next start.
+    has_skipped: bool,
+}
+
+impl DepartureScan {
+    /// Returns a new scan, or `None` if the notices for `charter` are complete.
+    pub(super) fn of(charter: &Charter, snapshot: &Snapshot) -> Result<Option<DepartureScan>> {
+        let done = match snapshot.index(DONE_KEY) {
+            Err(ReadError::Corrupt(_)) => None,
+            done => done?,
+        };
+        let members = charter.epochs().iter().flat_map(|signed| &signed.epoch().members).map(|member| member.code);
+        let mut owners = BTreeSet::from_iter(members);
+        // A rival epoch can undo a removal, so all members are examined if the last scan was for such an epoch.
+        let is_undone = done.as_ref().is_some_and(|done| charter.epochs().iter().all(|epoch| epoch.hash() != **done));
+        owners.retain(|member| is_undone || charter.has_ever_left(*member));
+        let is_due = !owners.is_empty() && done.is_none_or(|done| done != charter.hash());
+        Ok(is_due.then(|| DepartureScan { epoch: charter.hash(), owners, after: Position(0), has_skipped: false }))
+    }
+}
+
+impl Projector {
+    /// Continues the scan. It reads only committed state, so `round` must not contain other changes.
+    pub(super) fn emit_departure_notices(&self, round: &mut Round<'_>) -> Result<()> {
+        let Some(mut scan) = self.removal_work.departures.clone() else { return Ok(()) };
+        let page = round.snapshot.stream_after(scan.after, ROWS_MAX)?;
+        let (mut examined, mut has_more) = (BTreeSet::new(), page.has_more);
+        let mut last = page.last;
+        for row in page.rows.iter().map(|row| self.views.origins.unmasked(*row)) {
+            let summary = Summary::from_bytes(&row.summary).filter(|_| !crate::sealed::is_masked(&row));
+            scan.has_skipped |= summary.is_none();
+            let is_create = matches!(event_type(row.kind), Some(EventType::AlertCreated | EventType::ContactCreated));
+            if !is_create || summary.is_none_or(|summary| !scan.owners.contains(&summary.owner)) {
+                continue;
+            }
+            if examined.insert(row.record) {
+                match self.emit_departure_notice(round, &row) {
+                    Err(error) if !error.is_io() => {
+                        let error = format!("{error:#}");
+                        tracing::error!(record = %row.record, error, "failed to read a record of a former member");
+                        scan.has_skipped = true;
+                    }
+                    result => result?,
+                }
+            }
+            if examined.len() >= RECORDS_MAX || round.is_full() {
+                (last, has_more) = (Some(row.position), true);
+                break;
+            }
+        }
+        if !has_more && !scan.has_skipped {
+            round.out.commit.index.push((DONE_KEY.to_vec(), Some(scan.epoch.to_vec())));
+        }
+        round.out.departures = Some(last.filter(|_| has_more).map(|after| DepartureScan { after, ..scan }));
+        Ok(())
+    }
+
+    /// Emits a notice for the record that `created` creates, unless its latest event already reflects the charter.
+    fn emit_departure_notice(&self, round: &mut Round<'_>, created: &StreamRow) -> Result<()> {
+        let (snapshot, record) = (&round.snapshot, created.record);
+        let Some(view) = self.views.view(snapshot, record)? else { return Ok(()) };
+        let latest = all_positions(snapshot, record)?.pop().unwrap_or(created.position);
+        let latest = snapshot.stream_row(latest)?.with_context(|| format!("stream row {latest} is missing"))?;
+        let before = Summary::from_bytes(&self.views.origins.unmasked(latest).summary);
+        let before = before.context("stream row has a corrupt summary")?;
+        let now = expiry::summary(&view, round.watermark);
+        if (before.status, before.text_hash) == (now.status, now.text_hash) {
+            return Ok(());
+        }
+        let has_ended = before.status == AlertStatus::Active && now.status == AlertStatus::Cancelled;
+        let event_type = match (now.record_kind, has_ended) {
+            (RecordKind::Contact, true) => EventType::ContactRemoved,
+            (RecordKind::Contact, false) => EventType::ContactUpdated,
+            (_, true) => EventType::AlertCancelled,
+            (_, false) => EventType::AlertUpdated,
+        };
+        let row = StreamRow {
+            position: round.next,
+            kind: event_kind(event_type) | StreamRow::NOTICE,
+            summary: now.to_bytes(),
+            before: Some(before.to_bytes()),
+            received: round.now,
+            ..*created
+        };
+        let Some(event) = self.views.event(snapshot, &row, round.watermark)? else { return Ok(()) };
+        round.next = Position(round.next.0 + 1);
+        round.bytes += event.view.len();
+        round.out.events.push(event);
+        round.out.list_updates.push((record, row.position, now));
+        round.out.commit.stream.push(row);
+        Ok(())
+    }
+}

@@ -1,0 +1,100 @@
+//! The logs that the selected node stores, from which cuts are drafted and against which they are reviewed.
+
+use anyhow::Context;
+use serde::Deserialize;
+use serde_json::Value;
+use vatra_model::certificate::SignedCertificate;
+use vatra_model::charter::{Cut, Writer};
+use vatra_model::{ChangeId, EntryHash, Incarnation, LogId, Seq};
+use vatra_node::config::{NodeConfig, decode_certificate};
+use vatra_node::maintenance::{StoredHead, stored_heads};
+
+use super::review::Witness;
+use crate::cli::print;
+use crate::cli::status::text;
+use crate::cli::target::Target;
+use crate::founding::CharterDraft;
+
+/// An item of `GET /api/v1/logs`.
+pub(super) struct ListedLog {
+    pub(super) certificate: SignedCertificate,
+    incarnation: Incarnation,
+    pub(super) head: ListedHead,
+}
+
+#[derive(Deserialize)]
+pub(super) struct ListedHead {
+    pub(super) log: LogId,
+    pub(super) last: Option<ListedEntry>,
+    pub(super) last_stray: Option<ListedEntry>,
+    pub(super) statements: Vec<ListedStatement>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
+pub(super) struct ListedEntry {
+    pub(super) seq: Seq,
+    pub(super) hash: EntryHash,
+}
+
+#[derive(Clone, Deserialize)]
+pub(super) struct ListedStatement {
+    pub(super) id: ChangeId,
+    pub(super) seq: Seq,
+    pub(super) kind: String,
+    pub(super) deleted: bool,
+}
+
+impl ListedLog {
+    /// Parses a response of `GET /api/v1/logs`.
+    pub(super) fn list(response: &Value) -> anyhow::Result<Vec<ListedLog>> {
+        let parse = |log: &Value| -> anyhow::Result<ListedLog> {
+            Ok(ListedLog {
+                certificate: decode_certificate(&text(log, "certificate"))
+                    .map_err(|error| anyhow::anyhow!("{error}"))?,
+                incarnation: Incarnation(u64::from_str_radix(&text(log, "incarnation"), 16)?),
+                head: ListedHead::deserialize(log)?,
+            })
+        };
+        let logs = response["logs"].as_array().context("response is missing a list of logs")?;
+        logs.iter().map(|log| parse(log).context("response contains an invalid log")).collect()
+    }
+
+    pub(super) fn writer(&self) -> Writer {
+        Writer::new(self.certificate.certificate(), self.incarnation)
+    }
+
+    /// Returns the last entry that the node stores without a gap, on any branch.
+    pub(super) fn highest(&self) -> Option<ListedEntry> {
+        self.head.last_stray.or(self.head.last)
+    }
+
+    fn to_head(&self) -> StoredHead {
+        let cut = Cut {
+            logs: self.highest().map(|last| (self.head.log, (last.seq, last.hash))).into_iter().collect(),
+            statements: self.head.statements.iter().map(|statement| statement.id).collect(),
+        };
+        StoredHead { certificate: self.certificate.clone(), incarnation: self.incarnation, cut }
+    }
+}
+
+/// Records the log heads of the node selected by `--dir` or `--api` in `draft`, replacing earlier ones.
+///
+/// The store of a stopped node is read directly. A failure is only a warning, because most drafts need no heads.
+pub(super) fn record_heads(draft: &mut CharterDraft, target: &Target) {
+    if draft.previous().is_none() || (target.dir.is_none() && target.api.is_none()) {
+        return;
+    }
+    let witness = Witness::query(target);
+    let heads = match (&witness.failure, &target.dir) {
+        (None, _) => Ok(Some(witness.logs.iter().map(ListedLog::to_head).collect())),
+        (Some(failure), Some(dir)) => NodeConfig::load_unadmitted(dir)
+            .and_then(|config| stored_heads(&config))
+            .map_err(|error| format!("{failure}; {error:#}")),
+        (Some(failure), None) => Err(failure.clone()),
+    };
+    match heads {
+        Ok(Some(heads)) => draft.set_heads(&witness.certificates, &heads),
+        Ok(None) => {}
+        Err(failure) => print::warning(&format!("the log heads of the selected node were not recorded: {failure}")),
+    }
+}

@@ -1,0 +1,110 @@
+//! Log heads recorded in a charter draft, from which the cuts of removed members and replaced root keys are derived.
+//!
+//! The heads are not signed. They let `vatra charter remove` and `vatra charter add` work without a node.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use serde::{Deserialize, Serialize};
+use vatra_model::certificate::SignedCertificate;
+use vatra_model::charter::{Charter, CharterEpoch, Cut, MemberCut, Writer};
+use vatra_model::{ChangeId, EntryHash, LogId, Seq};
+use vatra_node::config::decode_certificate;
+use vatra_node::maintenance::StoredHead;
+
+/// A node that the drafter's node knows, and what the drafter's node stores of its logs.
+#[derive(Clone, Debug)]
+pub(super) struct NodeHeads {
+    pub(super) certificate: SignedCertificate,
+    cut: Cut,
+}
+
+/// The form of [`NodeHeads`] in a draft file.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct DraftNode {
+    /// Certificate of the node, in base64.
+    certificate: String,
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    statements: BTreeSet<ChangeId>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    last_valid: Vec<DraftEntry>,
+}
+
+/// The last valid entry of a log in a draft file.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct DraftEntry {
+    log: LogId,
+    seq: Seq,
+    hash: EntryHash,
+}
+
+impl DraftEntry {
+    pub(super) fn list(cut: &Cut) -> Vec<DraftEntry> {
+        cut.logs.iter().map(|(log, (seq, hash))| DraftEntry { log: *log, seq: *seq, hash: *hash }).collect()
+    }
+
+    pub(super) fn to_cut(entries: &[DraftEntry], statements: &BTreeSet<ChangeId>) -> Cut {
+        let logs = entries.iter().map(|last| (last.log, (last.seq, last.hash))).collect();
+        Cut { logs, statements: statements.clone() }
+    }
+}
+
+impl NodeHeads {
+    /// Groups `heads` by node, and adds the nodes in `certificates` that have no logs.
+    ///
+    /// Omits nodes that `charter` has never admitted, and logs that one of its member cuts has already ended.
+    pub(super) fn group(charter: &Charter, certificates: &[SignedCertificate], heads: &[StoredHead]) -> Vec<NodeHeads> {
+        let mut nodes = BTreeMap::new();
+        let is_open = |head: &&StoredHead| {
+            charter.member_cut(Writer::new(head.certificate.certificate(), head.incarnation)).is_none()
+        };
+        let (nothing, open) = (Cut::default(), heads.iter().filter(is_open));
+        let without_logs = certificates.iter().map(|certificate| (certificate, &nothing));
+        for (certificate, cut) in open.map(|head| (&head.certificate, &head.cut)).chain(without_logs) {
+            let node = || NodeHeads { certificate: certificate.clone(), cut: Cut::default() };
+            nodes.entry(certificate.encode()).or_insert_with(node).cut.append(cut);
+        }
+        nodes.into_values().filter(|node| charter.admit_log(&node.certificate).is_ok()).collect()
+    }
+
+    pub(super) fn from_file(node: &DraftNode) -> anyhow::Result<NodeHeads> {
+        let certificate = decode_certificate(&node.certificate).map_err(|problem| anyhow::anyhow!("{problem}"))?;
+        Ok(NodeHeads { certificate, cut: DraftEntry::to_cut(&node.last_valid, &node.statements) })
+    }
+
+    pub(super) fn to_file(&self) -> DraftNode {
+        DraftNode {
+            certificate: BASE64_STANDARD.encode(self.certificate.encode()),
+            statements: self.cut.statements.clone(),
+            last_valid: DraftEntry::list(&self.cut),
+        }
+    }
+}
+
+/// Returns the member cuts that `next` requires. Each keeps everything that `nodes` records of the member.
+///
+/// If only a member's root key is replaced, its admitted nodes remain trusted, unless `next` revokes them.
+pub(super) fn member_cuts(previous: &Charter, next: &CharterEpoch, nodes: &[NodeHeads]) -> Vec<MemberCut> {
+    let cut_of = |member| {
+        let nodes = nodes.iter().filter(|node| node.certificate.certificate().member == member);
+        let is_revoked = |signed: &SignedCertificate| {
+            let key = signed.certificate().key;
+            next.revocations.iter().any(|revoked| [(key, None), (key, Some(member))].contains(&revoked.scope()))
+        };
+        let is_trusted = |signed: &&SignedCertificate| {
+            next.may_trust_nodes(previous.current(), member) && previous.admit(signed).is_ok() && !is_revoked(signed)
+        };
+        let trusted: Vec<_> = nodes.clone().map(|node| &node.certificate).filter(is_trusted).cloned().collect();
+        let mut cut = Cut::default();
+        for node in nodes {
+            if trusted.iter().all(|signed| signed.certificate().key != node.certificate.certificate().key) {
+                cut.append(&node.cut);
+            }
+        }
+        MemberCut { member, trusted, cut }
+    };
+    next.members_to_cut(previous.current()).into_iter().map(cut_of).collect()
+}
