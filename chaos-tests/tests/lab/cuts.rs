@@ -118,6 +118,8 @@ fn removal_ends_alerts_and_contacts_and_readmission_does_not_revive_them() -> an
     lab.start(UA)?;
     let late = publish(&lab, PL, &["PL"])?;
     wait_for(&lab, UA, &late, true)?;
+    // A removed node that keeps dialling is banned for 30 seconds, which would delay its readmission.
+    lab.node_mut(PL).stop()?;
     let review = vatra(&lab, "charter show @draft --dir @ua-1")?.stdout;
     ensure!(review.contains("this draft voids 1 records"), "{review}");
 
@@ -152,7 +154,6 @@ fn removal_ends_alerts_and_contacts_and_readmission_does_not_revive_them() -> an
 
     vatra(&lab, "charter new --dir @ua-1 --member @members/pl/member.toml --out @back")?;
     sign(&lab, "@back", &["ua", "lt"])?;
-    lab.node_mut(PL).stop()?;
     for node in ["ua-1", "pl-1"] {
         vatra(&lab, &format!("charter verify @back --dir @{node}"))?;
     }
