@@ -11,10 +11,10 @@ use vatra_model::wire::{
     WantClasses,
 };
 use vatra_model::{
-    AudienceId, ChangeId, CheckedEntry, Class, Entry, EntryDraft, EntryHash, Frontier, Head, Hlc, Incarnation, LogId,
-    MemberCode, NodeKey, Realm, RecordId, Secret, SectionId, Seq, WallMs, codec,
+    ChangeId, CheckedEntry, Class, Entry, EntryDraft, EntryHash, Frontier, Head, Hlc, Incarnation, LogId, MemberCode,
+    NodeKey, Realm, RecordId, Secret, SectionId, Seq, WallMs, codec,
 };
-use vatra_seal::{LogKey, Readers, SealedLog, public_key};
+use vatra_seal::{ContentKey, Readers, public_key};
 
 /// Sample import files, covering every format.
 pub(super) const IMPORTS: &[&[u8]] = &[
@@ -43,7 +43,7 @@ pub(super) fn node() -> Secret {
 }
 
 pub(super) fn log() -> LogId {
-    LogId::derive(member(), &node().node_key(), INCARNATION, &AudienceId::FEDERATION)
+    LogId::derive(member(), &node().node_key(), INCARNATION)
 }
 
 pub(super) fn certificate() -> SignedCertificate {
@@ -158,13 +158,7 @@ pub(super) fn changes() -> Vec<Change> {
             vec![text("note", "seen"), set("acknowledged", Value::Bool(true))],
         ),
         edit(SectionId::Core, vec![ChangeId([1; 16]), ChangeId([2; 16])], vec![Op::Unknown { code: 99 }]),
-        Change::Open(LogOpen {
-            certificate: certificate().encode(),
-            incarnation: INCARNATION,
-            audience: AudienceId::FEDERATION,
-            previous: None,
-            sealing: None,
-        }),
+        Change::Open(LogOpen { certificate: certificate().encode(), incarnation: INCARNATION, previous: None }),
     ]
 }
 
@@ -178,17 +172,13 @@ pub(super) fn entry(seq: u64, changes: Vec<Vec<u8>>) -> Option<CheckedEntry> {
         hlc: Hlc(1_800_000_000_000 << 16),
         class: Class::Routine,
         expires_hours: 24,
+        key: None,
     };
     Entry::sign(&draft, changes, &node()).ok()
 }
 
 fn descriptor() -> LogDescriptor {
-    LogDescriptor {
-        certificate: certificate().encode().into(),
-        incarnation: INCARNATION,
-        audience: AudienceId::FEDERATION,
-        realm: Realm::OPS,
-    }
+    LogDescriptor { certificate: certificate().encode().into(), incarnation: INCARNATION }
 }
 
 pub(super) fn beacon() -> Beacon {
@@ -284,15 +274,15 @@ pub(super) fn beacon_bodies() -> Vec<Vec<u8>> {
 /// Secret sealing key of the seed member.
 pub(super) const SEALING_SECRET: [u8; 32] = [5; 32];
 
-/// Returns a sealed log whose only reader is the seed member.
-pub(super) fn sealed_log() -> SealedLog {
+/// Returns a content key whose only reader is the seed member.
+pub(super) fn content_key() -> ContentKey {
     let audience = vec![member()].try_into().expect("valid audience");
     let readers = Readers::with_keys(&audience, |_| Some(public_key(&SEALING_SECRET)));
-    SealedLog::new(LogKey::derive(&[6; 32], 0), Realm::OPS, vatra_model::LogId([7; 16]), readers)
+    ContentKey::derive(&[6; 32], vatra_model::LogId([7; 16]), Seq(1), readers)
 }
 
-/// Returns the sealing head and key wraps of the sealed log's entry 0, and one sealed change.
+/// Returns the announcement of the content key, and one sealed change.
 pub(super) fn sealed() -> Vec<Vec<u8>> {
-    let (log, sealing) = (sealed_log(), sealed_log().sealing());
-    vec![[sealing.head, sealing.wraps].concat(), log.seal(&mut Packer::new(), &changes()[0].encode())]
+    let key = content_key();
+    vec![key.announcement().encode(), key.seal(&mut Packer::new(), &changes()[0].encode())]
 }

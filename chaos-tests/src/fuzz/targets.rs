@@ -9,19 +9,19 @@ use rand::rngs::StdRng;
 use vatra_bundle::{BundleItem, BundleReader, ReadLimits, SignedReceipt};
 use vatra_formats::{Format, ImportDefaults, Imported, ImportedItem};
 use vatra_model::certificate::SignedCertificate;
-use vatra_model::change::{Change, LogSealing};
+use vatra_model::change::Change;
 use vatra_model::charter::{Charter, SignedEpoch};
-use vatra_model::entry::HEADER_LEN;
+use vatra_model::entry::{HEADER_LEN, Slot};
 use vatra_model::limits::{
     CHANGE_BYTES_MAX, CHANGE_DEPS_MAX, CHANGE_OPS_MAX, ENTRY_CHANGES_MAX, FRAME_ENTRIES_MAX, FRAME_INFLATED_BYTES_MAX,
 };
 use vatra_model::pack::Packer;
 use vatra_model::schema::enums::Tlp;
 use vatra_model::wire::{Beacon, Message, SignedBeacon};
-use vatra_model::{ChangeId, Entry, EntryHeader, Hlc, Public, Realm, SectionId, codec};
+use vatra_model::{ChangeId, Class, Entry, EntryDraft, EntryHash, EntryHeader, Hlc, Public, Realm, SectionId, codec};
 use vatra_record::{ApplyOutcome, AuthoredChange, Record};
 use vatra_replica::{ReceivedDescriptors, Trust};
-use vatra_seal::{SealedLog, SealingKeys};
+use vatra_seal::{ContentKey, SealingKeys};
 
 use super::seeds;
 
@@ -44,7 +44,7 @@ pub enum Target {
     Saved,
     /// A third-party file, imported as alerts.
     Import,
-    /// The sealing data in entry 0 of a sealed log, or a sealed change.
+    /// A key announcement, or a sealed change.
     Sealed,
 }
 
@@ -135,15 +135,17 @@ impl Target {
 
 /// Checks that any input that decrypts successfully yields the data that was originally sealed.
 fn sealed(bytes: &[u8]) {
-    static LOG: LazyLock<SealedLog> = LazyLock::new(seeds::sealed_log);
-    if let Ok(change) = LOG.open(&mut Packer::new(), bytes) {
+    static KEY: LazyLock<ContentKey> = LazyLock::new(seeds::content_key);
+    if let Ok(change) = KEY.open(&mut Packer::new(), bytes) {
         assert_eq!(change, seeds::changes()[0].encode());
     }
-    let (head, wraps) = bytes.split_at(bytes.len().min(256));
-    let sealing = LogSealing { head: head.to_vec(), wraps: wraps.to_vec() };
-    let keys = SealingKeys::new([&seeds::SEALING_SECRET]);
-    if let Ok(log) = SealedLog::unwrap(&keys, (Realm::OPS, LOG.id(), LOG.audience_id()), seeds::member(), &sealing) {
-        assert_eq!(log.readers(), LOG.readers());
+    let (log, seq, key) = (KEY.log(), KEY.reference().announced, Some(KEY.reference()));
+    let (prev, changes) = (EntryHash([1; 32]), vec![Slot::Present(bytes.into())]);
+    let draft =
+        EntryDraft { realm: Realm::OPS, log, seq, prev, hlc: Hlc(1), class: Class::Flash, expires_hours: 0, key };
+    let entry = Entry { header: draft.header_for(&changes), signature: [0; 64], changes };
+    if let Ok(key) = ContentKey::unwrap(&SealingKeys::new([&seeds::SEALING_SECRET]), &entry, seeds::member()) {
+        assert_eq!(key.readers(), KEY.readers());
     }
 }
 

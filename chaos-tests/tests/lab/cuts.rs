@@ -189,13 +189,8 @@ fn import_incarnations(lab: &Lab, index: usize, count: u64) -> anyhow::Result<()
     let path = lab.dir().join(format!("incarnations-{index}"));
     let mut bundle = BundleWriter::begin(File::create(&path)?, &secret, &manifest, &charter)?;
     for incarnation in (0..count).map(Incarnation) {
-        let descriptor = LogDescriptor {
-            certificate: certificate.clone().into(),
-            incarnation,
-            audience: vatra_model::AudienceId::FEDERATION,
-            realm: Realm::OPS,
-        };
-        let log = config.certificate.certificate().described_log(&descriptor);
+        let descriptor = LogDescriptor { certificate: certificate.clone().into(), incarnation };
+        let log = config.certificate.certificate().log(incarnation);
         let fields = [("kind", "outage"), ("title", "Outage"), ("severity", "minor"), ("tlp", "green")];
         let ops =
             fields.map(|(field, text)| Op::Set { field: field.into(), value: vatra_model::Value::Text(text.into()) });
@@ -215,6 +210,7 @@ fn import_incarnations(lab: &Lab, index: usize, count: u64) -> anyhow::Result<()
             hlc: Hlc(1 << 56),
             class: Class::Routine,
             expires_hours: 0,
+            key: None,
         };
         bundle.add(Entry::sign(&draft, vec![create.encode()], &secret)?.into_entry(), &descriptor)?;
     }

@@ -21,6 +21,7 @@ mod joining;
 mod labels;
 mod large_events;
 mod leak_sequences;
+mod many_audiences;
 mod markings;
 mod meshes;
 mod origin_quarantine;

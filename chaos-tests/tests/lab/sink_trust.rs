@@ -92,6 +92,7 @@ fn subscription_consumed_at_relay_keeps_sealed_events() -> anyhow::Result<()> {
     let stream = site.client(reader).follow(Start::Query("name=siem"))?;
     stream.wait(SECONDS_MAX, "the sealed alert", |events| has(events, &sealed))?;
     assert!(!has(&stream.events(), &old), "the subscription started after this alert");
+    assert!(!has(&stream.events(), &public), "the unsealed alert in the same log was already acknowledged");
     Ok(())
 }
 

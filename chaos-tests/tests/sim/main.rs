@@ -6,6 +6,7 @@ mod erasure;
 mod faults;
 mod forks;
 mod hostile;
+mod key_announcements;
 mod library;
 mod meshes;
 mod nodes;

@@ -7,28 +7,28 @@ use chaos_tests::sim::checks::s9_sealed;
 use chaos_tests::sim::disk::Keep;
 use chaos_tests::sim::rng::SimRng;
 use chaos_tests::sim::world::{Setup, Topology, World, seeds};
-use vatra_model::change::{LogOpen, LogSealing, Source};
+use vatra_model::change::{KeyAnnouncement, Source};
 use vatra_model::draft::{AlertDraft, AlertPatch, ResponseDraft};
 use vatra_model::pack::Packer;
 use vatra_model::schema::enums::{AlertKind, Sector, Severity, Tlp};
 use vatra_model::view::View;
 use vatra_model::wire::LogDescriptor;
 use vatra_model::{
-    Audience, Change, CheckedEntry, Class, Create, Edit, Entry, EntryDraft, EntryHash, Hlc, Incarnation, Op, Realm,
+    Audience, Change, CheckedEntry, Class, Create, Edit, Entry, EntryDraft, EntryHash, Hlc, Incarnation, LogId, Op,
     RecordId, Secret, SectionId, Seq, Value, record_id,
 };
 use vatra_node::core::local::LocalOp;
 use vatra_node::core::{NodeCore, ReaddressParams};
 use vatra_replica::Input;
-use vatra_seal::{LogKey, Readers, SealedLog};
+use vatra_seal::{ContentKey, Readers};
 
-fn line(seed: u64, nodes: usize) -> World {
+pub(crate) fn line(seed: u64, nodes: usize) -> World {
     let mut world = World::new(Setup { topology: Topology::Line, ..Setup::new(seed, nodes) });
     world.run_for(2_000);
     world
 }
 
-fn core(world: &World, node: usize) -> &NodeCore {
+pub(crate) fn core(world: &World, node: usize) -> &NodeCore {
     world.nodes[node].core.as_ref().expect("the node is running")
 }
 
@@ -39,7 +39,7 @@ fn audience(world: &World, nodes: &[usize]) -> Audience {
 }
 
 /// Builds an alert that the first of `nodes` addresses to all of them.
-fn create(world: &World, nodes: &[usize], number: u64) -> Create {
+pub(crate) fn create(world: &World, nodes: &[usize], number: u64) -> Create {
     let draft = AlertDraft::new(
         AlertKind::Threat,
         format!("secret {number}"),
@@ -51,7 +51,7 @@ fn create(world: &World, nodes: &[usize], number: u64) -> Create {
     draft.into_create(world.nodes[nodes[0]].site.member, u128::from(number).to_le_bytes()).expect("the draft is valid")
 }
 
-fn publish(world: &mut World, nodes: &[usize], number: u64) -> RecordId {
+pub(crate) fn publish(world: &mut World, nodes: &[usize], number: u64) -> RecordId {
     let create = Box::new(create(world, nodes, number));
     let record = record_id(world.nodes[nodes[0]].site.member, &create);
     world.publish_op(nodes[0], LocalOp::Create { create, parts: Vec::new(), class: Class::ALL[number as usize % 4] });
@@ -70,17 +70,17 @@ fn retitle(record: RecordId, title: u64) -> LocalOp {
     LocalOp::PatchAlert { record, patch: Box::new(patch) }
 }
 
-fn sealed_records(world: &World, node: usize) -> BTreeMap<RecordId, View> {
+pub(crate) fn sealed_records(world: &World, node: usize) -> BTreeMap<RecordId, View> {
     s9_sealed::sealed_records(core(world, node).views()).expect("an in-memory store is readable")
 }
 
-fn settle(world: &mut World) {
+pub(crate) fn settle(world: &mut World) {
     world.converge(120_000);
     world.run_for(1_000);
     world.assert_invariants();
 }
 
-fn restart_with(world: &mut World, node: usize, keys: Vec<[u8; 32]>) {
+pub(crate) fn restart_with(world: &mut World, node: usize, keys: Vec<[u8; 32]>) {
     world.crash(node, Keep::Unsynced);
     world.nodes[node].site.sealing = keys;
     world.start(node);
@@ -144,7 +144,7 @@ fn entries_charter_and_key_apply_in_any_order() {
         .all()
         .into_iter()
         .partition(|entry| disk.origin(&entry.header().log).is_some_and(|(_, key)| key == source.nodes[0].key()));
-    assert_eq!((own.len(), responses.len()), (3, 2));
+    assert_eq!((own.len(), responses.len()), (4, 3));
     let wanted = sealed_records(&source, 0);
     for number in 0..720 {
         let mut world = World::with_sites(
@@ -155,7 +155,8 @@ fn entries_charter_and_key_apply_in_any_order() {
         let (mut steps, mut digits) = (Vec::from_iter(0..6), number);
         while let count @ 1.. = steps.len() {
             let entries = match steps.remove(digits % count) {
-                step @ 0..3 => &own[step..=step],
+                0 => &own[..2],
+                step @ 1..3 => &own[step + 1..=step + 1],
                 3 => &responses[..],
                 4 => {
                     world.feed(0, Input::Charter { bytes: source.federation.charter().encode() });
@@ -210,12 +211,12 @@ fn changes_received_without_old_key_apply_once_key_returns() {
 }
 
 #[test]
-fn both_branches_of_forked_sealed_log_are_decrypted() {
+fn both_branches_of_forked_log_are_decrypted() {
     let mut world = line(3, 2);
-    let (log, descriptor) = forged_log(&world, &[0, 1], 1);
-    let seal = |number| log.seal(&mut Packer::new(), &Change::Create(create(&world, &[0, 1], number)).encode());
-    let branches =
-        [seal(1), seal(2)].map(|change| signed(&world, 0, &log, [opening(&descriptor, log.sealing()), change]));
+    let (key, descriptor) = forged_key(&world, &[0, 1], 1, 1);
+    let seal = |number| key.seal(&mut Packer::new(), &Change::Create(create(&world, &[0, 1], number)).encode());
+    let branches = [seal(1), seal(2)]
+        .map(|change| signed(&world, 0, key.log(), [(&key, key.announcement().encode()), (&key, change)]));
     world.nodes[0].may_fork = true;
     for entry in branches.concat() {
         import_entry(&mut world, 1, descriptor.clone(), entry);
@@ -227,44 +228,33 @@ fn both_branches_of_forked_sealed_log_are_decrypted() {
     assert_eq!((sealed_records(&world, 1).len(), sealed_records(&world, 1)), (2, sealed_records(&world, 0)));
 }
 
-/// Crafts a sealed log whose origin is the first of `nodes` and whose audience is all of them.
-fn forged_log(world: &World, nodes: &[usize], number: u64) -> (SealedLog, LogDescriptor) {
-    let certificate = &world.nodes[nodes[0]].site.certificate;
-    let (key, incarnation) = (LogKey::derive(&[9; 32], number), Incarnation(number));
+/// Crafts the key that the first of `nodes` announces to all of them, at entry `seq` of the log of `incarnation`.
+pub(crate) fn forged_key(world: &World, nodes: &[usize], incarnation: u64, seq: u64) -> (ContentKey, LogDescriptor) {
+    let (certificate, incarnation) = (&world.nodes[nodes[0]].site.certificate, Incarnation(incarnation));
     let readers = Readers::from_charter(&audience(world, nodes), world.federation.charter(), &[]);
-    let audience = key.audience_id(&readers);
-    let log = SealedLog::new(key, Realm::OPS, certificate.certificate().log(incarnation, &audience), readers);
-    (log, LogDescriptor { certificate: certificate.encode().into(), incarnation, audience, realm: Realm::OPS })
+    let key = ContentKey::derive(&[9; 32], certificate.certificate().log(incarnation), Seq(seq), readers);
+    (key, LogDescriptor { certificate: certificate.encode().into(), incarnation })
 }
 
-fn opening(log: &LogDescriptor, sealing: LogSealing) -> Vec<u8> {
-    let (certificate, incarnation, audience) = (log.certificate.to_vec(), log.incarnation, log.audience);
-    Change::Open(LogOpen { certificate, incarnation, audience, previous: None, sealing: Some(sealing) }).encode()
-}
-
-fn signed(
+/// Signs a log whose entries, from entry 1, each name a key and contain one change.
+pub(crate) fn signed<'k>(
     world: &World,
     node: usize,
-    log: &SealedLog,
-    changes: impl IntoIterator<Item = Vec<u8>>,
+    log: LogId,
+    changes: impl IntoIterator<Item = (&'k ContentKey, Vec<u8>)>,
 ) -> Vec<Arc<CheckedEntry>> {
     let secret = Secret::from_seed(&world.nodes[node].site.secret).with_scheme(world.setup.fidelity.scheme());
     let mut prev = EntryHash::ZERO;
-    let sign = |(seq, change)| {
-        let draft = EntryDraft {
-            realm: Realm::OPS,
-            log: log.id(),
-            seq: Seq(seq),
-            prev,
-            hlc: Hlc(1 + seq),
-            class: Class::Routine,
-            expires_hours: 0,
-        };
+    let sign = |(seq, (key, change))| {
+        let (realm, hlc, class) = (vatra_model::Realm::OPS, Hlc(1 + seq), Class::Routine);
+        let draft = EntryDraft { realm, log, seq: Seq(seq), prev, hlc, class, expires_hours: 0, key };
         let entry = Entry::sign(&draft, vec![change], &secret).expect("the change is within the size limit");
         prev = entry.hash();
         Arc::new(entry)
     };
-    (0..).zip(changes).map(sign).collect()
+    let first = (None, Change::Unknown { kind: 99 }.encode());
+    let sealed = changes.into_iter().map(|(key, change)| (Some(key.reference()), change));
+    (0..).zip([first].into_iter().chain(sealed)).map(sign).collect()
 }
 
 #[test]
@@ -277,29 +267,34 @@ fn all_readers_quarantine_invalid_sealed_changes_identically() {
     let foreign: Vec<Vec<u8>> =
         entries.iter().flat_map(|entry| entry.changes()).filter_map(|(.., bytes)| bytes.map(<[u8]>::to_vec)).collect();
     let [(good, good_name), (odd, odd_name), (copied, copied_name)] =
-        [1, 2, 3].map(|number| forged_log(&world, &[1, 0, 2], number));
-    let seal = |log: &SealedLog, change: Change| log.seal(&mut Packer::new(), &change.encode());
+        [1, 2, 3].map(|incarnation| forged_key(&world, &[1, 0, 2], incarnation, 1));
+    let seal = |key: &ContentKey, change: Change| key.seal(&mut Packer::new(), &change.encode());
     let alert = |number| Change::Create(create(&world, &[1, 0, 2], number));
     let ops = vec![Op::Set { field: "note".into(), value: Value::Text("from outside".into()) }];
     let section = SectionId::Response(world.nodes[1].site.member);
     let intrusion =
         Change::Edit(Edit { record, section, deps: Vec::new(), ops, source: Source::Person, audience: None });
-    let mut one_wrap_more = odd.sealing();
-    one_wrap_more.wraps.extend([7; 80]);
+    let KeyAnnouncement { wraps, head } = odd.announcement();
+    let one_wrap_more = KeyAnnouncement { wraps: [wraps, vec![7; 80]].concat(), head };
     let acts = [
         (
-            &good,
+            good.log(),
             &good_name,
             vec![
-                opening(&good_name, good.sealing()),
-                vec![1; 256],
-                foreign[1].clone(),
-                seal(&good, intrusion),
-                seal(&good, alert(1)),
+                (&good, good.announcement().encode()),
+                (&good, vec![1; 256]),
+                (&good, foreign[2].clone()),
+                (&good, seal(&good, intrusion)),
+                (&good, seal(&good, alert(1))),
             ],
         ),
-        (&odd, &odd_name, vec![opening(&odd_name, one_wrap_more), seal(&odd, alert(2))]),
-        (&copied, &copied_name, foreign),
+        (
+            odd.log(),
+            &odd_name,
+            // The last entry names a valid key of another log.
+            vec![(&odd, one_wrap_more.encode()), (&odd, seal(&odd, alert(2))), (&good, seal(&good, alert(3)))],
+        ),
+        (copied.log(), &copied_name, vec![(&copied, foreign[1].clone()), (&copied, foreign[2].clone())]),
     ];
     for (log, descriptor, changes) in acts {
         for entry in signed(&world, 1, log, changes) {
@@ -311,7 +306,7 @@ fn all_readers_quarantine_invalid_sealed_changes_identically() {
         let mut reasons =
             Vec::from_iter(core(&world, reader).quarantine().newest().iter().map(|change| change.reason.name()));
         reasons.sort_unstable();
-        assert_eq!(reasons, ["other_audience", "sealed_otherwise", "unreadable", "unreadable"]);
+        assert_eq!(reasons, ["other_audience", "sealed_otherwise", "unreadable", "unreadable", "unreadable"]);
         assert_eq!(
             (sealed_records(&world, reader).len(), &sealed_records(&world, reader)[&record]),
             (2, &before),

@@ -276,7 +276,7 @@ impl<R: Read> BundleReader<R> {
         let signed =
             SignedCertificate::decode(&descriptor.certificate).map_err(|error| malformed(error.to_string()))?;
         let certificate = signed.certificate().clone();
-        let id = certificate.described_log(descriptor);
+        let id = certificate.log(descriptor.incarnation);
         let rejected = |source: AdmitError| ReadError::Origin { log: id, source };
         self.charter.admit_log(&signed).map_err(rejected)?;
         let public = Public::new(&certificate.key.0).map_err(|error| malformed(error.to_string()))?;
@@ -285,9 +285,9 @@ impl<R: Read> BundleReader<R> {
 
     fn open_run(&self, offset: u64, run: Run, entries: &mut Vec<Arc<CheckedEntry>>) -> Result<(), ReadError> {
         let log = run.log;
-        let (descriptor, public) = self.logs.get(&log).ok_or(ReadError::UndescribedLog { offset, log })?;
+        let (_, public) = self.logs.get(&log).ok_or(ReadError::UndescribedLog { offset, log })?;
         let reject = |(seq, source): (Seq, EntryError)| ReadError::Entry { log, seq: seq.0, source };
-        entries.extend(run.check(descriptor.realm, public).map_err(reject)?);
+        entries.extend(run.check(public).map_err(reject)?);
         Ok(())
     }
 }

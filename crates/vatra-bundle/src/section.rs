@@ -15,7 +15,7 @@ use crate::error::ReadError;
 /// Magic number at the start of a bundle. It includes bytes that a text-mode transfer would alter.
 pub const BUNDLE_MAGIC: [u8; 8] = *b"\x89VTB\r\n\x1a\n";
 /// Format version that this crate reads and writes.
-pub const FORMAT_VERSION: u8 = 1;
+pub const FORMAT_VERSION: u8 = 2;
 
 /// Kind of the first section, the signed manifest.
 pub(crate) const SECTION_MANIFEST: u8 = 1;

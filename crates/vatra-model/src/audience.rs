@@ -102,7 +102,7 @@ impl Audience {
         self.1.as_deref()
     }
 
-    /// Returns the realm of this audience's logs.
+    /// Returns the realm of this audience's entries.
     #[must_use]
     pub fn realm(&self) -> Realm {
         self.exercise().map_or(Realm::OPS, |exercise| exercise.id)

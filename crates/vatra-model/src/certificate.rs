@@ -7,10 +7,9 @@ use thiserror::Error;
 
 use crate::cbor;
 use crate::change::ChangeError;
-use crate::ids::{AudienceId, Incarnation, LogId, MemberCode, NodeKey, RootKey};
+use crate::ids::{Incarnation, LogId, MemberCode, NodeKey, RootKey};
 use crate::keys::{LABEL_CERTIFICATE, Public, Secret, SignatureBytes, VerifyError};
 use crate::time::WallMs;
-use crate::wire::LogDescriptor;
 
 /// Maximum size of an encoded certificate in bytes.
 pub const CERTIFICATE_BYTES_MAX: usize = 512;
@@ -102,16 +101,10 @@ impl NodeCertificate {
         Ok(SignedCertificate { certificate: self, body, signature })
     }
 
-    /// Returns the id of this node's log for an incarnation and audience.
+    /// Returns the id of the log that this node writes in `incarnation`.
     #[must_use]
-    pub fn log(&self, incarnation: Incarnation, audience: &AudienceId) -> LogId {
-        LogId::derive(self.member, &self.key, incarnation, audience)
-    }
-
-    /// Returns the id of this node's log that `descriptor` describes, taking its realm into account.
-    #[must_use]
-    pub fn described_log(&self, descriptor: &LogDescriptor) -> LogId {
-        descriptor.realm.log(self.log(descriptor.incarnation, &descriptor.audience))
+    pub fn log(&self, incarnation: Incarnation) -> LogId {
+        LogId::derive(self.member, &self.key, incarnation)
     }
 
     fn encode_body(&self) -> Vec<u8> {

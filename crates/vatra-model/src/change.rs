@@ -16,11 +16,11 @@ use serde::Serialize;
 use thiserror::Error;
 
 use decode::{RawChange, find_token_name};
-use encode::{encode_create, encode_edit, encode_open};
+use encode::{encode_announcement, encode_create, encode_edit, encode_open};
 use keys::KEY_TYPE;
 
 use crate::audience::Audience;
-use crate::ids::{AudienceId, ChangeId, EntryHash, Incarnation, LogId, MemberCode, RecordId, Seq, digest16};
+use crate::ids::{ChangeId, EntryHash, Incarnation, LogId, MemberCode, RecordId, Seq, digest16};
 use crate::limits::CHANGE_BYTES_MAX;
 use crate::schema::check;
 use crate::time::{Hlc, WALL_MS_MAX, WallMs};
@@ -149,7 +149,7 @@ pub struct Create {
     pub ops: Vec<Op>,
     /// What caused the change.
     pub source: Source,
-    /// Audience of the containing log, or `None` for the federation. Not encoded: see [`Change::with_audience`].
+    /// Audience of the containing entry, or `None` for the federation. Not encoded: see [`Change::with_audience`].
     pub audience: Option<Audience>,
 }
 
@@ -167,7 +167,7 @@ pub struct Edit {
     pub ops: Vec<Op>,
     /// What caused the change.
     pub source: Source,
-    /// Audience of the containing log, as in [`Create`].
+    /// Audience of the containing entry, as in [`Create`].
     pub audience: Option<Audience>,
 }
 
@@ -210,21 +210,34 @@ pub struct LogOpen {
     pub certificate: Vec<u8>,
     /// Incarnation of the origin's store that writes this log.
     pub incarnation: Incarnation,
-    /// Audience that may read the log.
-    pub audience: AudienceId,
-    /// Log for the same audience in the origin's previous incarnation, if the origin knows it.
+    /// Log of the origin's previous incarnation, if the origin knows it.
     pub previous: Option<PreviousLog>,
-    /// Key material for the readers, if the log is sealed.
-    pub sealing: Option<LogSealing>,
 }
 
-/// Key material in entry 0 of a sealed log. The `vatra-seal` crate creates and opens it.
+/// The only change of an entry that announces a content key. The `vatra-seal` crate creates and opens it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LogSealing {
-    /// The log key, wrapped for each reader.
+pub struct KeyAnnouncement {
+    /// The content key, wrapped for each reader.
     pub wraps: Vec<u8>,
-    /// The list of readers, encrypted with the log key.
+    /// The list of readers, encrypted with the content key.
     pub head: Vec<u8>,
+}
+
+impl KeyAnnouncement {
+    /// Encodes the announcement as a change.
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        encode_announcement(&mut Encoder::new(&mut bytes), self).expect("writing to a Vec cannot fail");
+        bytes
+    }
+
+    /// Decodes a change as a key announcement. Returns `None` if it is not one.
+    #[must_use]
+    pub fn decode(bytes: &[u8]) -> Option<KeyAnnouncement> {
+        let mut d = Decoder::new(bytes);
+        RawChange::read(&mut d).ok().filter(|_| d.position() == bytes.len())?.into_announcement()
+    }
 }
 
 /// State of an origin's previous log at the time it opened a new one.
@@ -263,7 +276,7 @@ pub enum ChangeError {
 /// ```
 ///
 /// The tag is 0 if the source is a nonce and 1 if it is an external id. Another member therefore cannot forge a
-/// creation or collide with its id, and importing the same external object twice yields one record. In a sealed log the
+/// creation or collide with its id, and importing the same external object twice yields one record. For a sealed record the
 /// label is `vatra record v2`, followed by [`Audience::name`].
 #[must_use]
 pub fn record_id(owner: MemberCode, create: &Create) -> RecordId {
@@ -291,11 +304,11 @@ pub fn wall_time(value: &Value) -> Option<WallMs> {
 }
 
 impl Change {
-    /// Attaches the audience of the log that contains this change.
+    /// Attaches the audience of the entry that contains this change.
     #[must_use]
-    pub fn with_audience(mut self, log_audience: &Audience) -> Change {
+    pub fn with_audience(mut self, sealed_for: &Audience) -> Change {
         if let Change::Create(Create { audience, .. }) | Change::Edit(Edit { audience, .. }) = &mut self {
-            *audience = Some(log_audience.clone());
+            *audience = Some(sealed_for.clone());
         }
         self
     }
@@ -309,7 +322,7 @@ impl Change {
         self
     }
 
-    /// Returns the audience of the log that the change belongs in, or `None` for the federation.
+    /// Returns the audience that the change is sealed for, or `None` for the federation.
     #[must_use]
     pub fn audience(&self) -> Option<&Audience> {
         match self {

@@ -6,19 +6,34 @@
 
 use std::sync::Arc;
 
+use bincode::{Decode, Encode};
 use sha2::{Digest, Sha256};
 use thiserror::Error;
 
 use crate::class::Class;
-use crate::ids::{ChangeId, EntryHash, LogId, Realm, Seq};
+use crate::ids::{ChangeId, EntryHash, KeyId, LogId, Realm, Seq};
 use crate::keys::{LABEL_ENTRY, Public, SIGNATURE_LEN, Secret, SignatureBytes, VerifyError};
 use crate::limits::{CHANGE_BYTES_MAX, ENTRY_BYTES_MAX, ENTRY_CHANGES_MAX};
 use crate::time::Hlc;
 
 /// Version of the header layout that this crate writes.
-pub const ENTRY_VERSION: u8 = 1;
+pub const ENTRY_VERSION: u8 = 2;
 /// Length of an encoded header in bytes.
-pub const HEADER_LEN: usize = 116;
+pub const HEADER_LEN: usize = 140;
+
+/// The content key of a sealed entry, as named in its header.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+pub struct KeyRef {
+    /// Identifier of the key.
+    pub id: KeyId,
+    /// Sequence number of the entry that announces the key, in the same log. It is at least 1.
+    pub announced: Seq,
+}
+
+impl KeyRef {
+    /// The encoding of an unsealed entry's key in the header.
+    const NONE: KeyRef = KeyRef { id: KeyId([0; 16]), announced: Seq(0) };
+}
 
 /// The signed part of an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,6 +58,8 @@ pub struct EntryHeader {
     pub changes_len: u32,
     /// SHA-256 hash of the concatenated SHA-256 hashes of the changes.
     pub changes_root: [u8; 32],
+    /// The key that the entry announces or is sealed with, or `None` if it is not sealed.
+    pub key: Option<KeyRef>,
 }
 
 /// Reason for rejecting an entry. A rejected entry is not stored.
@@ -80,6 +97,9 @@ pub enum EntryError {
     /// Entry 0 has a predecessor hash, or a later entry has none.
     #[error("the predecessor hash must be zero for entry 0 and non-zero for later entries")]
     Prev,
+    /// The entry names a key that cannot have been announced, or belongs to an exercise without being sealed.
+    #[error("a sealed entry must follow its key announcement, and an exercise entry must be sealed")]
+    Key,
     /// The signature is invalid.
     #[error(transparent)]
     Verify(#[from] VerifyError),
@@ -106,6 +126,9 @@ impl EntryHeader {
         put(&self.change_count.to_le_bytes());
         put(&self.changes_len.to_le_bytes());
         put(&self.changes_root);
+        let key = self.key.unwrap_or(KeyRef::NONE);
+        put(&key.id.0);
+        put(&key.announced.0.to_le_bytes());
         assert_eq!(at, HEADER_LEN, "the fields must fill the header exactly");
         out
     }
@@ -113,7 +136,8 @@ impl EntryHeader {
     /// Decodes a header.
     ///
     /// # Errors
-    /// Returns [`EntryError::Version`], [`EntryError::Class`] or [`EntryError::Prev`] if that field is invalid.
+    /// Returns [`EntryError::Version`], [`EntryError::Class`], [`EntryError::Prev`] or [`EntryError::Key`] if that
+    /// field is invalid.
     pub fn decode(bytes: &[u8; HEADER_LEN]) -> Result<EntryHeader, EntryError> {
         let mut rest = bytes.as_slice();
         let [version] = take(&mut rest);
@@ -134,11 +158,25 @@ impl EntryHeader {
             change_count: u16::from_le_bytes(take(&mut rest)),
             changes_len: u32::from_le_bytes(take(&mut rest)),
             changes_root: take(&mut rest),
+            key: Some(KeyRef { id: KeyId(take(&mut rest)), announced: Seq(u64::from_le_bytes(take(&mut rest))) })
+                .filter(|key| *key != KeyRef::NONE),
         };
-        if (header.seq.0 == 0) != (header.prev == EntryHash::ZERO) {
+        header.validate()?;
+        Ok(header)
+    }
+
+    fn validate(&self) -> Result<(), EntryError> {
+        if (self.seq.0 == 0) != (self.prev == EntryHash::ZERO) {
             return Err(EntryError::Prev);
         }
-        Ok(header)
+        let is_valid = self.key.map_or(self.realm == Realm::OPS, |key| (Seq(1)..=self.seq).contains(&key.announced));
+        if is_valid { Ok(()) } else { Err(EntryError::Key) }
+    }
+
+    /// Returns whether the entry announces the key that it names, instead of being sealed with it.
+    #[must_use]
+    pub fn is_announcement(&self) -> bool {
+        self.key.is_some_and(|key| key.announced == self.seq)
     }
 
     /// Returns the SHA-256 hash of the encoded header, which identifies the entry.
@@ -214,6 +252,8 @@ pub struct EntryDraft {
     pub class: Class,
     /// Hours after which the entry may be pruned, or 0 for never.
     pub expires_hours: u32,
+    /// The key that the entry announces or is sealed with, or `None` if it is not sealed.
+    pub key: Option<KeyRef>,
 }
 
 impl EntryDraft {
@@ -232,6 +272,7 @@ impl EntryDraft {
             change_count: u16::try_from(changes.len()).unwrap_or(u16::MAX),
             changes_len: u32::try_from(len).unwrap_or(u32::MAX),
             changes_root: changes_root(changes),
+            key: self.key,
         }
     }
 }
@@ -289,9 +330,7 @@ impl Entry {
         {
             return Err(EntryError::Root);
         }
-        if (header.seq.0 == 0) != (header.prev == EntryHash::ZERO) {
-            return Err(EntryError::Prev);
-        }
+        header.validate()?;
         let bytes = header.encode();
         origin.verify(LABEL_ENTRY, &bytes, &self.signature)?;
         Ok(CheckedEntry { hash: EntryHash(Sha256::digest(bytes).into()), entry: self })

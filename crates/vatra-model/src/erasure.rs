@@ -11,20 +11,20 @@ use bincode::{Decode, Encode};
 use minicbor::{Decoder, Encoder};
 
 use crate::codec::{self, DecodeError};
-use crate::{ChangeId, CheckedEntry, Entry, EntryHash, LogId, MemberCode, RecordId, Seq};
+use crate::{ChangeId, CheckedEntry, Entry, EntryHash, KeyId, LogId, MemberCode, RecordId, Seq};
 
 mod pruned;
 
 pub use pruned::Pruned;
 
 /// Maximum number of changes or ranges that a writer puts in one statement, so that it fits in a change.
-pub const STATEMENT_ITEMS_MAX: usize = 1_000;
+pub const STATEMENT_ITEMS_MAX: usize = 750;
 /// Maximum number of erased but not yet pruned changes per member.
 ///
 /// A statement that would exceed this limit or [`RANGES_MAX`] has no effect.
 pub const ERASED_MAX: usize = 16_384;
-/// Maximum number of pruned ranges per member. There is about one range for each old alert that is still active and for
-/// each closed log.
+/// Maximum number of pruned ranges per member. There is about one range for each old alert that is still active, for each
+/// old key announcement and for each closed log.
 pub const RANGES_MAX: usize = 65_536;
 /// Maximum number of checkpoint locations retained per member.
 const CHECKPOINTS_MAX: usize = 256;
@@ -39,17 +39,20 @@ pub struct ChangeRef {
     pub seq: Seq,
     pub index: u16,
     pub id: ChangeId,
+    /// The key that the change is sealed with, if any.
+    pub key: Option<KeyId>,
 }
 
 impl ChangeRef {
     /// Returns a reference to the change at `index` in `entry`, whose hash is `hash`.
     #[must_use]
     pub fn of(entry: &Entry, hash: &EntryHash, index: u16) -> ChangeRef {
-        ChangeRef { log: entry.header.log, seq: entry.header.seq, index, id: ChangeId::derive(hash, index) }
+        let (header, id) = (&entry.header, ChangeId::derive(hash, index));
+        ChangeRef { log: header.log, seq: header.seq, index, id, key: header.key.map(|key| key.id) }
     }
 }
 
-/// A member's instruction to drop changes from its logs. It is stored unencrypted in a federation-wide log.
+/// A member's instruction to drop changes from its logs. It is stored in an unsealed entry.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Statement {
     /// Removes the bytes of changes but keeps their hashes.
@@ -111,7 +114,7 @@ impl DroppedChanges {
     /// Returns the erased changes of a log, starting at entry `seq`.
     pub fn erased_from(&self, log: LogId, seq: Seq) -> impl Iterator<Item = (&ChangeRef, &ErasedChange)> {
         self.erased
-            .range(ChangeRef { log, seq, index: 0, id: ChangeId([0; 16]) }..)
+            .range(ChangeRef { log, seq, index: 0, id: ChangeId([0; 16]), key: None }..)
             .take_while(move |(change, _)| change.log == log)
     }
 
@@ -127,14 +130,15 @@ impl DroppedChanges {
     pub fn permits_omissions(&self, entry: &CheckedEntry) -> bool {
         let mut slots = (0..).zip(&entry.entry().changes);
         slots.all(|(index, slot)| {
-            slot.bytes().is_some() || self.contains(&ChangeRef::of(entry.entry(), &entry.hash(), index))
+            let is_dropped = || self.contains(&ChangeRef::of(entry.entry(), &entry.hash(), index));
+            slot.bytes().is_some() || (is_dropped() && !entry.header().is_announcement())
         })
     }
 
-    /// Returns the entry with its dropped changes replaced by their hashes.
+    /// Returns the entry with its dropped changes replaced by their hashes. A key announcement stays complete.
     #[must_use]
     pub fn strip(&self, entry: Arc<CheckedEntry>) -> Arc<CheckedEntry> {
-        if !self.touches(entry.header().log, entry.header().seq) {
+        if entry.header().is_announcement() || !self.touches(entry.header().log, entry.header().seq) {
             return entry;
         }
         Arc::new(entry.without(|index| self.contains(&ChangeRef::of(entry.entry(), &entry.hash(), index))))
@@ -192,6 +196,9 @@ impl ErasureLedger {
     /// A new statement replaces an earlier one about the same change, because the earlier one may have been lost. A
     /// statement from an entry that was already stored (`is_stored`) does not.
     pub fn apply_entry(&mut self, member: MemberCode, entry: &CheckedEntry, is_stored: bool) -> bool {
+        if entry.header().key.is_some() {
+            return false;
+        }
         let mut update = DroppedChanges::default();
         for (index, slot) in (0..).zip(&entry.entry().changes) {
             let Some(statement) = slot.bytes().and_then(Statement::decode) else { continue };

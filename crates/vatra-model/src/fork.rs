@@ -153,7 +153,7 @@ mod tests {
     use crate::class::Class;
     use crate::codec;
     use crate::entry::EntryDraft;
-    use crate::ids::{AudienceId, Incarnation, Realm, Seq};
+    use crate::ids::{Incarnation, Realm, Seq};
     use crate::keys::Secret;
     use crate::time::Hlc;
 
@@ -169,12 +169,7 @@ mod tests {
 
     fn descriptor() -> LogDescriptor {
         let incarnation = Incarnation(1);
-        LogDescriptor {
-            certificate: [1, 2, 3].into(),
-            incarnation,
-            audience: AudienceId::FEDERATION,
-            realm: Realm::OPS,
-        }
+        LogDescriptor { certificate: [1, 2, 3].into(), incarnation }
     }
 
     fn entry(seq: u64, prev: EntryHash, content: &str) -> SignedHeader {
@@ -186,6 +181,7 @@ mod tests {
             hlc: Hlc(9 + seq),
             class: Class::Routine,
             expires_hours: 0,
+            key: None,
         };
         let entry = Entry::sign(&draft, vec![content.as_bytes().to_vec()], &secret()).expect("small");
         SignedHeader::of(entry.entry())
@@ -228,7 +224,7 @@ mod tests {
     fn proof_matches_golden_file() {
         let (a, b) = (entry(3, EntryHash([1; 32]), "a"), entry(3, EntryHash([1; 32]), "b"));
         let bytes = codec::encode(&proof(a, b));
-        assert_eq!(hex::encode(&bytes), include_str!("../tests/golden/fork-proof-v1.hex").trim());
+        assert_eq!(hex::encode(&bytes), include_str!("../tests/golden/fork-proof-v2.hex").trim());
         assert_eq!(codec::decode::<ForkProof>(&bytes, "a fork proof"), Ok(proof(a, b)));
     }
 

@@ -166,8 +166,8 @@ byte_id!(
     EntryHash, 32, "an entry hash"
 );
 byte_id!(
-    /// Identifier of the audience that may read a log. [`AudienceId::FEDERATION`] means all members.
-    AudienceId, 16, "an audience id"
+    /// Identifier of a content key. It commits to the key, its readers, its realm and the location of its announcement.
+    KeyId, 16, "a key id"
 );
 byte_id!(
     /// Normal operations (`ops`) or one exercise. The realm is signed, so an exercise entry can never verify as a real
@@ -180,18 +180,7 @@ impl EntryHash {
     pub const ZERO: EntryHash = EntryHash([0; 32]);
 }
 
-impl AudienceId {
-    /// The audience of all federation members.
-    pub const FEDERATION: AudienceId = AudienceId([0; 16]);
-}
-
 impl Realm {
-    /// Maps a log id from the operations realm to this realm. No id refers to logs in two realms.
-    #[must_use]
-    pub fn log(self, ops_log: LogId) -> LogId {
-        if self == Realm::OPS { ops_log } else { LogId(digest16("vatra exercise log v1", &[&self.0, &ops_log.0])) }
-    }
-
     /// The realm of normal operations, which contains real alerts.
     pub const OPS: Realm = Realm(*b"ops\0\0\0\0\0");
 }
@@ -219,15 +208,13 @@ pub(crate) fn digest16(label: &str, parts: &[&[u8]]) -> [u8; 16] {
 }
 
 impl LogId {
-    /// Derives a log id: `SHA-256("vatra log v2" || member code padded || origin || incarnation as u64 LE ||
-    /// audience)[..16]`.
+    /// Derives a log id: `SHA-256("vatra log v3" || member code padded || origin || incarnation as u64 LE)[..16]`.
     ///
     /// The id includes the member so that the node affirms its membership with every entry it signs. A certificate
     /// proves only the member's consent, not the node's.
     #[must_use]
-    pub fn derive(member: MemberCode, origin: &NodeKey, incarnation: Incarnation, audience: &AudienceId) -> LogId {
-        let parts = [&member.padded()[..], &origin.0, &incarnation.0.to_le_bytes(), &audience.0];
-        LogId(digest16("vatra log v2", &parts))
+    pub fn derive(member: MemberCode, origin: &NodeKey, incarnation: Incarnation) -> LogId {
+        LogId(digest16("vatra log v3", &[&member.padded(), &origin.0, &incarnation.0.to_le_bytes()]))
     }
 }
 
@@ -378,7 +365,7 @@ mod tests {
 
     #[test]
     fn log_id_derivation_is_stable() {
-        let id = LogId::derive("UA".parse().unwrap(), &NodeKey([1; 32]), Incarnation(2), &AudienceId::FEDERATION);
-        assert_eq!(id.to_string(), "090c579599fee88d14aee59713ef7f72");
+        let id = LogId::derive("UA".parse().unwrap(), &NodeKey([1; 32]), Incarnation(2));
+        assert_eq!(id.to_string(), "6921b4413e6714c08ff4f5b43c699009");
     }
 }

@@ -8,7 +8,7 @@
 //! - Trust: the [`Charter`](charter::Charter) lists the members and their root keys, and a
 //!   [`NodeCertificate`](certificate::NodeCertificate) binds a node key to a member. [`Secret`] and [`Public`] sign and
 //!   verify.
-//! - Logs: each node appends signed, hash-chained [`Entry`] values to its own logs. A [`Frontier`] is a version vector
+//! - Logs: each node appends signed, hash-chained [`Entry`] values to its own log. A [`Frontier`] is a version vector
 //!   over logs, and a [`ForkProof`] is evidence of equivocation.
 //! - Records: an entry carries [`Change`] values that create or edit alerts and contacts. [`schema`] defines the fields
 //!   and their merge rules, [`draft`] validates client input, and [`view`] defines the output.
@@ -26,7 +26,7 @@
 //! ```
 //! use vatra_model::draft::AlertDraft;
 //! use vatra_model::{
-//!     AudienceId, Change, Entry, EntryDraft, EntryHash, Hlc, Incarnation, LogId, MemberCode, Public, Realm, Secret,
+//!     Change, Entry, EntryDraft, EntryHash, Hlc, Incarnation, LogId, MemberCode, Public, Realm, Secret,
 //!     Seq, WallMs,
 //! };
 //!
@@ -43,12 +43,13 @@
 //! // Sign it as entry 1. Entry 0, which opens the log, is not shown.
 //! let header = EntryDraft {
 //!     realm: Realm::OPS,
-//!     log: LogId::derive(member, &secret.node_key(), Incarnation(1), &AudienceId::FEDERATION),
+//!     log: LogId::derive(member, &secret.node_key(), Incarnation(1)),
 //!     seq: Seq(1),
 //!     prev: EntryHash([3; 32]),
 //!     hlc: Hlc::new(WallMs(1_800_000_000_000), 0),
 //!     class,
 //!     expires_hours: 0,
+//!     key: None,
 //! };
 //! let entry = Entry::sign(&header, vec![change.encode()], &secret)?.into_entry();
 //!
@@ -94,11 +95,11 @@ mod cbor;
 pub use audience::Audience;
 pub use change::{Change, ChangeError, Create, Edit, IdSource, Op, RecordKind, SectionId, Value, record_id};
 pub use class::Class;
-pub use entry::{CheckedEntry, Entry, EntryDraft, EntryError, EntryHeader, Slot};
+pub use entry::{CheckedEntry, Entry, EntryDraft, EntryError, EntryHeader, KeyRef, Slot};
 pub use fork::{ForkProof, SignedHeader};
 pub use frontier::{Frontier, Head};
 pub use ids::{
-    AudienceId, ChangeId, EntryHash, Incarnation, LogId, MemberCode, NodeKey, Position, Realm, RecordId, RecordPrefix,
+    ChangeId, EntryHash, Incarnation, KeyId, LogId, MemberCode, NodeKey, Position, Realm, RecordId, RecordPrefix,
     RootKey, Seq,
 };
 pub use keys::{InjectedScheme, Public, Scheme, Secret, SignatureBytes, VerifyError};

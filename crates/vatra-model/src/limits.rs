@@ -60,6 +60,3 @@ pub const FRAME_ENTRIES_MAX: usize = 4096;
 pub const BEACON_BYTES_MAX: usize = 128 * 1024;
 /// Maximum length of the software version in a hello message.
 pub const SOFTWARE_BYTES_MAX: usize = 128;
-
-/// Maximum number of audiences that a node writes to in one incarnation.
-pub const AUDIENCES_MAX: usize = 32;

@@ -23,7 +23,7 @@ pub use pulse::{Pulse, SignedPulse};
 pub use run::{EntriesFrame, LogDescriptor, Run, RunEntry, WireSlot};
 
 /// Protocol version. This is the only version that the crate supports.
-pub const PROTOCOL_VERSION: u16 = 2;
+pub const PROTOCOL_VERSION: u16 = 3;
 
 /// Uncompressed size of the entries that a sender puts in one frame, in bytes.
 pub const FRAME_ENTRIES_BYTES: usize = 256 * 1024;
@@ -33,7 +33,9 @@ pub const MESSAGE_LOGS_MAX: usize = 4096;
 pub const PULSES_MAX: usize = 256;
 /// Maximum number of log heights in one pulse.
 pub const PULSE_HEIGHTS_MAX: usize = 256;
-/// Maximum size of a pulse without its signature, in bytes. Fits [`PULSE_HEIGHTS_MAX`] heights of maximum length.
+/// Maximum number of entries beyond gaps that one pulse lists.
+pub const PULSE_AHEAD_MAX: usize = 32;
+/// Maximum size of a pulse without its signature, in bytes. Fits both lists at their maximum length.
 pub const PULSE_BYTES_MAX: usize = 8 * 1024;
 
 /// A message on a link between two nodes.

@@ -324,13 +324,14 @@ impl NodeCore {
     /// Fails if the store cannot be read.
     pub(crate) fn stream_point(&self) -> Result<StreamPoint, ReadError> {
         let frontier = self.replica.frontier();
-        let all = frontier.0.iter().map(|(log, head)| (*log, head.height));
-        let (closed, mut heights): (BTreeMap<LogId, u64>, BTreeMap<LogId, u64>) =
-            all.partition(|(log, _)| self.projector.has_closed_entries(log));
+        let mut heights = BTreeMap::from_iter(frontier.0.iter().map(|(log, head)| (*log, head.height)));
         for change in pending::all(&self.views().reader.snapshot()?)? {
             heights.entry(change.log).and_modify(|height| *height = change.seq.0.min(*height));
         }
-        Ok(StreamPoint { position: self.last_position(), heights, closed })
+        // While decryption is in progress, the stream may lack sealed events for any key.
+        let is_complete = !self.projector.is_unsealing();
+        let keys = self.projector.keys().public().filter(|_| is_complete).map(vatra_stream::KeyTag::of).collect();
+        Ok(StreamPoint { position: self.last_position(), heights, keys, carried: Vec::new() })
     }
 
     /// Returns whether the store accepts writes.

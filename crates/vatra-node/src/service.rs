@@ -540,9 +540,7 @@ fn api_error(error: LocalError) -> ServiceError {
             ServiceErrorKind::NotOwner
         }
         LocalError::Ended(_) | LocalError::NoEffect | LocalError::ExternalIdTaken => ServiceErrorKind::Conflict,
-        LocalError::Erased(_) | LocalError::TooManyErased | LocalError::TooManyAudiences | LocalError::NotSealed => {
-            ServiceErrorKind::Conflict
-        }
+        LocalError::Erased(_) | LocalError::TooManyErased | LocalError::NotSealed => ServiceErrorKind::Conflict,
         LocalError::NoSealingKey => ServiceErrorKind::Unavailable,
         LocalError::KeyReused => ServiceErrorKind::Invalid,
         LocalError::Stale(_) => ServiceErrorKind::Stale,
@@ -556,10 +554,6 @@ fn api_error(error: LocalError) -> ServiceError {
         LocalError::NoSealingKey => {
             rejection.with_remedy("install the key with `vatra node key add`, or publish on a node that has it")
         }
-        LocalError::TooManyAudiences => rejection.with_field("audience").with_remedy(
-            "use an existing audience from `vatra audience list`, publish on another node, or run `vatra node \
-                 rotate-key`",
-        ),
         LocalError::NotSealed => {
             rejection.with_field("tlp").with_remedy("readdress the alert to the members that may still read it")
         }

@@ -71,6 +71,7 @@ mod tests {
             hlc: Hlc(9),
             class: Class::Routine,
             expires_hours: 0,
+            key: None,
         };
         let mut packer = Packer::new();
         for length in [5_000, 50_000] {

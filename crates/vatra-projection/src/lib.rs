@@ -60,6 +60,7 @@ pub mod entry_codec;
 mod error;
 pub mod expiry;
 pub mod incarnations;
+pub mod key_ring;
 pub mod listing;
 pub mod metrics;
 mod offline;

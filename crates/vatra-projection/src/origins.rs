@@ -3,18 +3,18 @@
 //! The log and fork maps are copy-on-write: an update replaces the whole map.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, PoisonError, RwLock};
 
 use vatra_model::certificate::SignedCertificate;
 use vatra_model::charter::{Charter, LogEnd, Writer};
 use vatra_model::erasure::{ChangeRef, ErasureLedger};
 use vatra_model::wire::LogDescriptor;
-use vatra_model::{AudienceId, LogId, MemberCode, NodeKey, RecordId, codec};
+use vatra_model::{LogId, MemberCode, NodeKey, RecordId, codec};
 use vatra_replica::{CheckedFork, LogRow};
-use vatra_seal::SealedLog;
 use vatra_store::Snapshot;
 
 use crate::error::Result;
+use crate::key_ring::KeyRing;
 
 /// The node that writes a log.
 #[derive(Clone, Debug)]
@@ -25,7 +25,7 @@ pub struct OriginInfo {
     pub node: NodeKey,
     /// The descriptor that identifies the log to peers.
     pub descriptor: LogDescriptor,
-    key: OnceLock<Arc<SealedLog>>,
+    pub(crate) keys: Arc<KeyRing>,
 }
 
 impl OriginInfo {
@@ -34,45 +34,23 @@ impl OriginInfo {
     pub fn writer(&self) -> Writer {
         Writer { member: self.member, key: self.node, term: self.descriptor.incarnation.term() }
     }
-
-    /// Returns whether the log is sealed for an audience.
-    #[must_use]
-    pub fn is_sealed(&self) -> bool {
-        self.descriptor.audience != AudienceId::FEDERATION
-    }
-
-    /// Returns whether the log is sealed and this node does not have its key.
-    #[must_use]
-    pub fn is_closed(&self) -> bool {
-        self.is_sealed() && self.key().is_none()
-    }
-
-    /// Returns the log key, if the log is sealed and this node can decrypt it.
-    #[must_use]
-    pub fn key(&self) -> Option<&Arc<SealedLog>> {
-        self.key.get()
-    }
-
-    pub(crate) fn set_key(&self, key: SealedLog) {
-        self.key.get_or_init(|| Arc::new(key));
-    }
 }
 
 /// The origins of all logs in the store.
 #[derive(Default)]
 pub struct Origins {
+    /// The content keys of sealed entries.
+    pub keys: Arc<KeyRing>,
     logs: RwLock<Arc<BTreeMap<LogId, Arc<OriginInfo>>>>,
     /// The sequence number at which each forked log forks.
     forks: RwLock<Arc<BTreeMap<LogId, u64>>>,
     /// The current charter, if it contains any cut.
     revoking_charter: RwLock<Option<Arc<Charter>>>,
-    /// Maps the storage ID of each sealed stray to the log that it belongs to.
-    sealed_strays: RwLock<BTreeMap<LogId, LogId>>,
     erasure_ledger: RwLock<ErasureLedger>,
 }
 
 impl Origins {
-    /// Loads the logs of a store. Sealed logs start without their keys.
+    /// Loads the logs of a store. Sealed entries are unreadable until [`KeyRing::unlock`] is called.
     ///
     /// # Errors
     /// Fails if the store cannot be read.
@@ -99,7 +77,7 @@ impl Origins {
     ///
     /// Without the mask, a relay could guess the record's subject from its ID.
     pub fn masked_record(&self, change: &ChangeRef, mut record: RecordId) -> RecordId {
-        if let Some(key) = self.key_of(&change.log) {
+        if let Some(key) = change.key.and_then(|id| self.keys.get(id)) {
             record
                 .0
                 .iter_mut()
@@ -107,21 +85,6 @@ impl Origins {
                 .for_each(|(byte, mask)| *byte ^= mask);
         }
         record
-    }
-
-    /// Returns all sealed logs.
-    pub fn sealed(&self) -> Vec<(LogId, Arc<OriginInfo>)> {
-        self.all().iter().filter(|(_, origin)| origin.is_sealed()).map(|(log, origin)| (*log, origin.clone())).collect()
-    }
-
-    /// Returns the key for entries stored under the ID `stored`, if they are sealed and this node can decrypt them.
-    pub fn key_of(&self, stored: &LogId) -> Option<Arc<SealedLog>> {
-        let of_stray = || self.get(self.sealed_strays.read().unwrap_or_else(PoisonError::into_inner).get(stored)?);
-        self.get(stored).or_else(of_stray)?.key().cloned()
-    }
-
-    pub(crate) fn add_sealed_stray(&self, stored: LogId, log: LogId) {
-        self.sealed_strays.write().unwrap_or_else(PoisonError::into_inner).insert(stored, log);
     }
 
     /// Adds logs that are not yet known. Their certificates must have been verified already.
@@ -138,7 +101,7 @@ impl Origins {
                 member: certificate.member,
                 node: certificate.key,
                 descriptor: row.descriptor.clone(),
-                key: OnceLock::new(),
+                keys: self.keys.clone(),
             };
             added.insert(*log, Arc::new(info));
         }

@@ -14,7 +14,7 @@ mod record_state;
 mod retraction;
 mod round;
 mod rows;
-mod sealed_logs;
+mod unsealing;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -27,7 +27,7 @@ use vatra_model::erasure::ErasureLedger;
 use vatra_model::fork::stray_log;
 use vatra_model::pack::Packer;
 use vatra_model::view::Summary;
-use vatra_model::{Change, CheckedEntry, EntryHash, LogId, NodeKey, Position, RecordId, Seq, WallMs};
+use vatra_model::{Change, CheckedEntry, EntryHash, KeyId, LogId, NodeKey, Position, RecordId, Seq, WallMs};
 use vatra_record::MissingDependency;
 use vatra_replica::Batch;
 use vatra_store::{Commit, EntryRow, MetaKey, ReadError, Reader};
@@ -35,7 +35,7 @@ use vatra_stream::StoredEvent;
 
 use self::departures::DepartureScan;
 use self::erasure::{ErasureQueue, ErasureStep};
-use self::sealed_logs::{UnsealState, UnsealUpdate};
+use self::unsealing::{UnsealState, UnsealUpdate};
 use crate::Result;
 use crate::crash_marker::CrashMarker;
 use crate::entry_codec::pack_entry;
@@ -135,6 +135,8 @@ pub struct StoredChange {
     pub position: Position,
     /// Whether the change created the record.
     pub is_new: bool,
+    /// The key that the change is sealed with, if any.
+    pub key: Option<KeyId>,
 }
 
 /// The address of a change: log, sequence number and index in the entry.
@@ -174,7 +176,7 @@ pub struct Projector {
     removal_work: RemovalWork,
     /// The height stored in each log row.
     heights: BTreeMap<LogId, u64>,
-    sealed_logs: UnsealState,
+    unsealing: UnsealState,
 }
 
 /// Outstanding work that removes changes from the views.
@@ -233,7 +235,7 @@ impl Projector {
             expiry: ExpiryProgress { watermark: Expiry::FIRST, next: Some(Expiry::FIRST) },
             removal_work: RemovalWork::default(),
             heights: BTreeMap::new(),
-            sealed_logs: UnsealState::default(),
+            unsealing: UnsealState::default(),
         }
     }
 
@@ -292,6 +294,7 @@ impl Projector {
         (round.now, round.watermark) = (now, self.expiry.watermark);
         self.views.origins.add(batch.logs.iter().map(|(log, row)| (log, row)));
         self.views.origins.set_forks(&batch.forks);
+        self.views.origins.keys.clear_staged();
         if let Some(charter) = &batch.charter {
             let charter = Charter::decode(charter).context("failed to decode a charter that was already verified")?;
             self.removal_work.retraction.awaits_charter = true;
@@ -328,7 +331,7 @@ impl Projector {
     pub fn after_commit(&mut self, projected: &ProjectedChunk) {
         self.state = projected.state;
         self.after_removal(projected);
-        self.sealed_logs.after_commit(&projected.unsealed);
+        self.unsealing.after_commit(&projected.unsealed);
         self.expiry.next = self.expiry.next.into_iter().chain(projected.next_expiry).min();
         self.heights.extend(projected.heights.iter().copied());
         for (item, is_pending) in &projected.backlog {
@@ -362,10 +365,15 @@ impl Projector {
         }
     }
 
-    /// Returns whether background work remains. If so, call [`Projector::project`] with an empty batch.
+    /// Returns whether background work remains, including trial decryption that waits for its rate limit.
     pub fn has_work(&self) -> bool {
+        self.has_due_work() || self.is_unsealing()
+    }
+
+    /// Returns whether background work can be done now. If so, call [`Projector::project`] with an empty batch.
+    pub fn has_due_work(&self) -> bool {
         !self.backlog.is_empty()
-            || self.sealed_logs.has_work()
+            || self.unsealing.has_due_work()
             || ((self.removal_work.retraction.has_work() || self.removal_work.departures.is_some())
                 && !self.removal_work.retraction.awaits_charter)
     }
@@ -389,7 +397,7 @@ impl Projector {
             round.out.commit.strays.push(stray_row(header.log, header.seq, hash, header.prev));
         }
         round.entries.push(decoded.clone());
-        if decoded.origin.is_sealed() && self.defer_if_closed(round, &decoded, is_repair)? {
+        if self.defer_if_closed(round, &decoded, is_repair)? {
             return Ok(());
         }
         if is_repair && !self.views.is_past_end(&decoded) {

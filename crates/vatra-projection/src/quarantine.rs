@@ -33,9 +33,9 @@ const VERSION: &str = env!("CARGO_PKG_VERSION");
 pub enum Reason {
     /// The bytes do not decode to a change.
     Malformed,
-    /// The change is in a sealed log and does not decrypt to a valid change.
+    /// The change is sealed and does not decrypt to a valid change.
     Unreadable,
-    /// The log is not sealed as its entry 0 declares. No change in that log has an effect.
+    /// A key announcement is inconsistent. No change that is sealed with its key has an effect.
     SealingMismatch,
     /// The author is not allowed to make the change.
     Rejected(RejectReason),

@@ -11,8 +11,8 @@ use vatra_model::charter::{Charter, CharterEpoch, CharterMember, MemberRole, Rev
 use vatra_model::view::{AlertView, View};
 use vatra_model::wire::LogDescriptor;
 use vatra_model::{
-    AudienceId, Change, ChangeId, CheckedEntry, Class, Entry, EntryDraft, EntryHash, Head, Hlc, Incarnation, LogId,
-    MemberCode, Op, Position, Realm, RecordId, Secret, SectionId, Seq, Value, WallMs,
+    Change, ChangeId, CheckedEntry, Class, Entry, EntryDraft, EntryHash, Head, Hlc, Incarnation, LogId, MemberCode, Op,
+    Position, Realm, RecordId, Secret, SectionId, Seq, Value, WallMs,
 };
 use vatra_replica::{Batch, LogRow};
 use vatra_store::{Commit, EntryRow, MemoryDisk, PAGE_ROWS_MAX, Store};
@@ -46,7 +46,7 @@ pub fn secret(writer: u8) -> Secret {
 }
 
 pub fn log_of(writer: u8) -> LogId {
-    LogId::derive(member(writer), &secret(writer).node_key(), Incarnation(1), &AudienceId::FEDERATION)
+    LogId::derive(member(writer), &secret(writer).node_key(), Incarnation(1))
 }
 
 pub fn log_row(writer: u8, head: Head) -> LogRow {
@@ -60,12 +60,7 @@ pub fn log_row(writer: u8, head: Head) -> LogRow {
     };
     let signed: SignedCertificate =
         certificate.sign(&Secret::from_seed(&[90 + writer; 32])).expect("certificate should be valid");
-    let descriptor = LogDescriptor {
-        certificate: signed.encode().into(),
-        incarnation: Incarnation(1),
-        audience: AudienceId::FEDERATION,
-        realm: Realm::OPS,
-    };
+    let descriptor = LogDescriptor { certificate: signed.encode().into(), incarnation: Incarnation(1) };
     LogRow { descriptor, head }
 }
 
@@ -108,6 +103,7 @@ impl ProjectorFixture {
             hlc: Hlc((1_000 + seq) << 16),
             class: Class::Routine,
             expires_hours: 0,
+            key: None,
         };
         let changes = changes.iter().map(Change::encode).collect();
         let entry = Entry::sign(&draft, changes, &secret(writer)).expect("input should be within limits");
@@ -333,6 +329,7 @@ pub fn batch_from_another_node(named: Create) -> Batch {
         hlc: Hlc(9_000 << 16),
         class: Class::Routine,
         expires_hours: 0,
+        key: None,
     };
     let entry =
         Entry::sign(&draft, vec![Change::Create(named).encode()], &secret(33)).expect("input should be within limits");

@@ -18,7 +18,7 @@ use vatra_model::part::PartRef;
 use vatra_model::view::{AlertView, Summary, View};
 use vatra_model::{Change, ChangeId, Entry, EntryHash, LogId, Position, RecordId, RecordKind, Seq, WallMs};
 use vatra_record::{AuthoredChange, Record};
-use vatra_seal::OpenError;
+use vatra_seal::{ContentKey, OpenError};
 use vatra_store::{PAGE_ROWS_MAX, PageLimits, ReadError, Reader, Snapshot, StreamRow};
 use vatra_stream::{EventType, Origin, StoredEvent};
 
@@ -397,6 +397,16 @@ pub fn tombstone_json(record: RecordId, kind: RecordKind) -> Arc<[u8]> {
 }
 
 impl DecodedEntry {
+    /// Returns whether the entry is sealed or is a key announcement.
+    pub fn is_sealed(&self) -> bool {
+        self.entry.header.key.is_some()
+    }
+
+    /// Returns the content key that the entry names, if this node has it and it was announced for this log and realm.
+    pub fn key(&self) -> Option<Arc<ContentKey>> {
+        self.origin.keys.get(self.entry.header.key?.id).filter(|key| key.is_named_by(&self.entry.header))
+    }
+
     /// Decodes change `index`. Sealed changes are decrypted only here and in [`Self::token_name`].
     ///
     /// # Errors
@@ -404,16 +414,13 @@ impl DecodedEntry {
     pub fn change(&self, index: u16) -> Result<Change> {
         let slot = self.entry.changes.get(usize::from(index)).context("change index is out of range")?;
         let bytes = slot.bytes().context("the change was erased")?;
-        if !self.origin.is_sealed() {
+        if !self.is_sealed() {
             return Ok(Change::decode(bytes)?);
         }
-        if self.entry.header.seq == Seq(0) {
-            // Entry 0 is plaintext. Any other change in it would count as federation-wide, but only on nodes in the
-            // audience.
-            let open = Some(Change::decode(bytes)?).filter(|change| matches!(change, Change::Open(_)));
-            return open.context("entry 0 of a sealed log may only open the log");
+        if self.entry.header.is_announcement() {
+            return Err(ProjectionError::corrupt("a key announcement contains no change to a record"));
         }
-        let key = self.origin.key().context(NO_KEY)?;
+        let key = self.key().context(NO_KEY)?;
         match UNPACKER.with_borrow_mut(|packer| key.open(packer, bytes)) {
             Err(OpenError::Newer) => Ok(Change::Unknown { kind: 0 }),
             plain => Ok(Change::decode(&plain.context("failed to decrypt a sealed change")?)?
@@ -424,10 +431,10 @@ impl DecodedEntry {
     /// Returns the name of the API token that requested change `index`, if the change records one and is readable.
     pub fn token_name(&self, index: u16) -> Option<String> {
         let bytes = self.entry.changes.get(usize::from(index))?.bytes()?;
-        if !self.origin.is_sealed() {
+        if !self.is_sealed() {
             return Change::token_name(bytes).map(str::to_owned);
         }
-        let key = self.origin.key()?;
+        let key = self.key()?;
         Change::token_name(&UNPACKER.with_borrow_mut(|packer| key.open(packer, bytes)).ok()?).map(str::to_owned)
     }
 
@@ -436,9 +443,9 @@ impl DecodedEntry {
         ChangeRef::of(&self.entry, &self.hash, index)
     }
 
-    /// Decodes change `index` as a statement, if it is one. Sealed logs contain no statements.
+    /// Decodes change `index` as a statement, if it is one. Sealed entries contain no statements.
     pub fn statement(&self, index: u16) -> Option<Statement> {
-        Statement::decode(self.entry.changes.get(usize::from(index))?.bytes()?).filter(|_| !self.origin.is_sealed())
+        Statement::decode(self.entry.changes.get(usize::from(index))?.bytes()?).filter(|_| !self.is_sealed())
     }
 
     /// Returns whether change `index` was erased or pruned, leaving only its hash.

@@ -56,6 +56,11 @@ impl Replica {
         }
         let topology = self.gossip.topology(self.identity.key(), &mut self.peers);
         Broadcaster { topology, peers: &mut self.peers, logs: &self.logs }.broadcast(now, entries, sources, effects);
+        for header in entries.iter().map(|entry| entry.header()).filter(|header| header.class == Class::Flash) {
+            if header.seq.0 >= self.logs.durable_height(&header.log) {
+                self.gossip.schedule.record_ahead(header.log, header.seq.0);
+            }
+        }
         self.gossiper().record_heights(now, entries.iter().map(|entry| entry.header().log));
     }
 

@@ -1,15 +1,13 @@
-//! Node identity: signing keys, the current incarnation and its logs, and the hybrid logical clock (HLC).
-
-use std::sync::Arc;
+//! Node identity: signing keys, the current incarnation and its log, and the hybrid logical clock (HLC).
 
 use vatra_model::certificate::SignedCertificate;
 use vatra_model::charter::Charter;
 use vatra_model::wire::{Hello, LogDescriptor, PROTOCOL_VERSION};
 use vatra_model::{
-    AudienceId, CheckedEntry, Class, Entry, EntryDraft, EntryHash, Hlc, Incarnation, LogId, MemberCode, MonoMs,
-    NodeKey, Secret, Seq, WallMs,
+    CheckedEntry, Class, Entry, EntryDraft, EntryHash, Hlc, Incarnation, LogId, MemberCode, MonoMs, NodeKey, Realm,
+    Secret, Seq, WallMs,
 };
-use vatra_seal::{Readers, SealedLog};
+use vatra_seal::ContentKey;
 
 use crate::input::Now;
 use crate::replica::{ReplicaConfig, Restored};
@@ -20,7 +18,7 @@ use crate::sealer::Sealer;
 /// Without confirmation they go to a new incarnation (ADR 0013).
 const CONFIRM_MS: u64 = 400;
 
-/// The identity of this node. It writes one log per audience in each incarnation.
+/// The identity of this node. It writes one log in each incarnation.
 pub(crate) struct Identity {
     pub(crate) secret: Secret,
     pub(crate) certificate: SignedCertificate,
@@ -30,7 +28,7 @@ pub(crate) struct Identity {
     incarnation: Incarnation,
     opened: WallMs,
     pub(crate) boot: u64,
-    /// The ID of this node's log for the whole federation.
+    /// The ID of this node's current log.
     own_log: LogId,
     /// The highest HLC timestamp issued or observed.
     hlc: Hlc,
@@ -51,7 +49,7 @@ impl Identity {
     pub(crate) fn new(config: ReplicaConfig, restored: &Restored, now: Now) -> Identity {
         Identity {
             secret: config.secret,
-            own_log: config.certificate.certificate().log(restored.incarnation, &AudienceId::FEDERATION),
+            own_log: config.certificate.certificate().log(restored.incarnation),
             certificate: config.certificate,
             software: config.software,
             rng: SeededRng::new(config.seed),
@@ -87,12 +85,8 @@ impl Identity {
         self.opened
     }
 
-    /// Returns the ID of this node's current log for `audience`.
-    pub(crate) fn own_log(&self, audience: AudienceId) -> LogId {
-        match audience {
-            AudienceId::FEDERATION => self.own_log,
-            other => self.sealer.realm_of(other).log(self.certificate.certificate().log(self.incarnation, &other)),
-        }
+    pub(crate) fn own_log(&self) -> LogId {
+        self.own_log
     }
 
     pub(crate) fn latest_hlc(&self) -> Hlc {
@@ -128,17 +122,12 @@ impl Identity {
         }
     }
 
-    /// Returns the descriptor that other nodes need to verify our log for `audience`.
-    pub(crate) fn descriptor(&self, audience: AudienceId) -> LogDescriptor {
-        LogDescriptor {
-            certificate: self.certificate.encode().as_slice().into(),
-            incarnation: self.incarnation,
-            audience,
-            realm: self.sealer.realm_of(audience),
-        }
+    /// Returns the descriptor that other nodes need to verify our log.
+    pub(crate) fn descriptor(&self) -> LogDescriptor {
+        LogDescriptor { certificate: self.certificate.encode().as_slice().into(), incarnation: self.incarnation }
     }
 
-    /// Signs the next entry of one of our logs.
+    /// Signs the next entry of our log. `key` is the key that the entry announces or that `changes` are sealed with.
     ///
     /// # Panics
     ///
@@ -146,38 +135,35 @@ impl Identity {
     pub(crate) fn sign(
         &mut self,
         now: Now,
-        (audience, seq, prev): (AudienceId, Seq, EntryHash),
+        (seq, prev): (Seq, EntryHash),
         class: Class,
+        key: Option<&ContentKey>,
         changes: Vec<Vec<u8>>,
     ) -> CheckedEntry {
         self.hlc = self.hlc.tick(now.wall);
         let draft = EntryDraft {
-            realm: self.sealer.realm_of(audience),
-            log: self.own_log(audience),
+            realm: key.map_or(Realm::OPS, ContentKey::realm),
+            log: self.own_log,
             seq,
             prev,
             hlc: self.hlc,
             class,
             expires_hours: 0,
+            key: key.map(ContentKey::reference),
         };
         Entry::sign(&draft, changes, &self.secret).expect("changes are grouped within the entry limits")
     }
 
-    /// Starts a new incarnation with new logs. The old logs remain, and their missing entries are fetched from peers.
+    /// Starts a new incarnation with a new log. The old log remains, and its missing entries are fetched from peers.
     pub(crate) fn begin_incarnation(&mut self, term: u16) {
         self.incarnation = Incarnation::in_term(self.rng.next_u64(), term);
         // Other nodes order incarnations by start time. Use the wall clock, because a restored store does not know of
         // later incarnations, but never go below the previous start.
         let after = WallMs(self.opened.0.saturating_add(1));
         self.opened = self.wall.max(self.hlc.wall()).max(after);
-        self.own_log = self.certificate.certificate().log(self.incarnation, &AudienceId::FEDERATION);
+        self.own_log = self.certificate.certificate().log(self.incarnation);
         self.sealer.clear();
         self.confirm();
-    }
-
-    /// Encrypts `changes` in place for `readers`, and returns the audience ID and sealed log that they belong to.
-    pub(crate) fn seal(&mut self, readers: &Readers, changes: &mut [Vec<u8>]) -> (AudienceId, Arc<SealedLog>) {
-        self.sealer.seal(readers, changes, |audience| self.certificate.certificate().log(self.incarnation, audience))
     }
 
     /// Blocks local writes until a peer confirms that our log is complete, or `CONFIRM_MS` has passed.

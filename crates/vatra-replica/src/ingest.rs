@@ -55,26 +55,29 @@ impl Replica {
         {
             self.fetcher().record_delivery(now, &peer, request);
         }
-        for entry in entries {
+        for entry in &entries {
             let header = *entry.header();
             if let Some(state) = peer.and_then(|peer| self.peers.get_mut(&peer)) {
                 state.heights.record_entry(header.log, header.seq.0);
             }
             let is_below = self.logs.get(&header.log).is_some_and(|state| header.seq.0 < state.accepted().height);
-            match self.ingest_entry(now, &entry, source, effects) {
+            match self.ingest_entry(now, entry, source, effects) {
                 Ok(InsertOutcome::Suspect) if !is_below => {}
                 // The entry is not stored and may have been dropped, so do not count it: the file must be imported
                 // again.
                 Ok(InsertOutcome::Deferred) if peer.is_none() => {}
                 Ok(accepted) => {
                     new += u64::from(matches!(accepted, InsertOutcome::New | InsertOutcome::Stray));
-                    if peer.is_none() || is_requested(&entry) {
+                    if peer.is_none() || is_requested(entry) {
                         counted += 1;
                         next = next.max(header.seq.0.saturating_add(1));
                     }
                 }
                 Err(rejection) => effects.push(reject(rejection)),
             }
+        }
+        if let Some(peer) = peer {
+            entries.iter().for_each(|entry| self.fetcher().request_announcement(now, peer, entry.header(), effects));
         }
         match (peer, request) {
             (None, _) => effects.push(Effect::Event(Event::FileImported { new, duplicates: counted - new })),

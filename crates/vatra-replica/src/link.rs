@@ -111,7 +111,7 @@ impl ReceivedDescriptors {
             let log = self.logs.get(&run.log).ok_or(Reject::UndescribedLog(run.log))?;
             let id = run.log;
             let reject = |(seq, source): (Seq, EntryError)| Reject::Entry { log: id, seq: seq.0, source };
-            received.entries.extend(run.check(log.descriptor.realm, &log.public).map_err(reject)?);
+            received.entries.extend(run.check(&log.public).map_err(reject)?);
         }
         Ok(received)
     }
@@ -138,7 +138,7 @@ impl ReceivedDescriptors {
         received: &mut ReceivedEntries,
     ) -> Result<(), Reject> {
         let certificate = SignedCertificate::decode(&descriptor.certificate).map_err(AdmitError::Certificate)?;
-        let id = certificate.certificate().described_log(&descriptor);
+        let id = certificate.certificate().log(descriptor.incarnation);
         let known = self.logs.contains_key(&id) || self.unverified.contains_key(&id);
         if !known && self.logs.len() + self.unverified.len() >= LOGS_MAX {
             return Err(Reject::Full { what: "logs on a link", limit: LOGS_MAX });
@@ -148,10 +148,7 @@ impl ReceivedDescriptors {
                 self.logs.insert(id, log);
             }
             // A charter that has not arrived yet may list the member or its new root key.
-            Err(
-                reject @ (Reject::Admit(AdmitError::UnknownMember(_) | AdmitError::Certificate(_))
-                | Reject::ForeignLog(_)),
-            ) => {
+            Err(reject @ Reject::Admit(AdmitError::UnknownMember(_) | AdmitError::Certificate(_))) => {
                 self.unverified.insert(id, descriptor);
                 received.skipped.get_or_insert(reject);
             }

@@ -1,13 +1,12 @@
-//! Local publication: groups local changes into signed entries in this node's log for each audience.
+//! Local publication: groups local changes into signed entries in this node's log.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use vatra_model::change::{LogOpen, PreviousLog};
 use vatra_model::charter::MemberRole;
 use vatra_model::limits::{CHANGE_BYTES_MAX, ENTRY_BYTES_MAX, ENTRY_CHANGES_MAX};
-use vatra_model::{Audience, AudienceId, Change, Class, LogId, MemberCode, MonoMs, NodeKey, Realm, Seq};
-use vatra_seal::{PLAIN_BYTES_MAX, Readers, SealedLog};
+use vatra_model::{Change, Class, KeyRef, LogId, MonoMs, Seq};
+use vatra_seal::{ContentKey, PLAIN_BYTES_MAX, Readers};
 
 use crate::input::{Effect, Event, IncarnationReason, Now};
 use crate::log::{InsertOutcome, LogState};
@@ -21,9 +20,6 @@ use crate::writes::{EntrySource, Placement};
 pub const FLASH_ENTRY_CHANGES_MAX: usize = 8;
 /// Maximum total size of the changes in a `flash` entry, in bytes. A single change may be larger.
 pub const FLASH_ENTRY_BYTES_MAX: usize = 16 * 1024;
-
-/// Maximum number of unpruned exercise logs per node key. The rest of its log quota is kept for real audiences.
-const EXERCISE_LOGS_MAX: usize = 16;
 
 /// Returns the class to send with. Exercise traffic is always `Bulk`, so that it never delays real alerts.
 fn lane(class: Class, readers: &Readers) -> Class {
@@ -61,7 +57,7 @@ impl Outbox {
 /// The changes collected for one entry.
 struct Group {
     class: Class,
-    audience: AudienceId,
+    key: Option<Arc<ContentKey>>,
     changes: Vec<Vec<u8>>,
     bytes: usize,
     /// For each change, the index of its publication and its index within that publication.
@@ -69,16 +65,16 @@ struct Group {
 }
 
 impl Group {
-    fn new(class: Class, audience: AudienceId) -> Group {
-        Group { class, audience, changes: Vec::new(), bytes: 0, sources: Vec::new() }
+    fn new(class: Class, key: Option<Arc<ContentKey>>) -> Group {
+        Group { class, key, changes: Vec::new(), bytes: 0, sources: Vec::new() }
     }
 
-    fn can_add(&self, class: Class, audience: AudienceId, bytes: usize) -> bool {
+    fn can_add(&self, class: Class, key: Option<KeyRef>, bytes: usize) -> bool {
         let (changes_max, bytes_max) = match class {
             Class::Flash => (FLASH_ENTRY_CHANGES_MAX, FLASH_ENTRY_BYTES_MAX),
             _ => (ENTRY_CHANGES_MAX, ENTRY_BYTES_MAX),
         };
-        (self.class, self.audience) == (class, audience)
+        (self.class, self.key.as_deref().map(ContentKey::reference)) == (class, key)
             && (self.changes.is_empty() || (self.changes.len() < changes_max && self.bytes + bytes <= bytes_max))
     }
 }
@@ -100,52 +96,6 @@ impl Replica {
         }
         let class = readers.as_ref().map_or(class, |readers| lane(class, readers));
         self.writes.outbox.waiting.push(PendingPublication { token, class, readers, changes });
-    }
-
-    /// Restores the key of a sealed log after a restart, if this node writes that log in its current incarnation.
-    pub fn resume_sealed(&mut self, log: Arc<SealedLog>) {
-        if self.is_own(&log.id()) {
-            self.identity.sealer.resume(log);
-        }
-    }
-
-    /// Returns whether this node, `me`, already has a log for `readers` or has quota to create one.
-    ///
-    /// Each change to a reader's key requires a new log.
-    #[must_use]
-    pub fn has_log_quota_for(&self, readers: &Readers, me: (MemberCode, NodeKey)) -> bool {
-        self.identity.sealer.has_log(readers)
-            || (self.logs.quota_usage().has_reserve(me)
-                && (readers.audience().exercise().is_none() || self.exercise_logs() < EXERCISE_LOGS_MAX))
-    }
-
-    /// Returns whether this node may write to an exercise automatically, without a user's action.
-    ///
-    /// Any member can invite it to any number of exercises, so automatic writes may use only half of the exercise log
-    /// quota.
-    #[must_use]
-    pub fn has_spare_exercise_quota(&self, audience: &Audience) -> bool {
-        self.writes_to(audience) || self.exercise_logs() < EXERCISE_LOGS_MAX / 2
-    }
-
-    fn exercise_logs(&self) -> usize {
-        let left = self.logs.iter().filter(|(log, state)| {
-            state.owner() == self.identity.owner() && state.checked.descriptor.realm != Realm::OPS && !self.is_own(log)
-        });
-        left.count() + self.own_audiences().iter().filter(|audience| audience.exercise().is_some()).count()
-    }
-
-    /// Returns the sealed audiences that this node has written to in its current incarnation, or has queued writes for.
-    #[must_use]
-    pub fn own_audiences(&self) -> BTreeSet<&Audience> {
-        let waiting = self.writes.outbox.waiting.iter().filter_map(|waiting| waiting.readers.as_deref());
-        self.identity.sealer.audiences().chain(waiting.map(Readers::audience)).collect()
-    }
-
-    /// Returns whether `audience` is one of [`Replica::own_audiences`].
-    #[must_use]
-    pub fn writes_to(&self, audience: &Audience) -> bool {
-        self.identity.sealer.audiences().any(|known| known == audience) || self.own_audiences().contains(audience)
     }
 
     /// Returns the number of local changes that are waiting to be signed.
@@ -174,30 +124,29 @@ impl Replica {
         if self.writes.outbox.waiting.is_empty() || self.identity.unconfirmed_until().is_some() {
             return Vec::new();
         }
+        if !self.open_own_log(now, effects) {
+            self.writes.outbox.reject_all(effects);
+            return Vec::new();
+        }
         let mut waiting = Vec::new();
         for mut call in std::mem::take(&mut self.writes.outbox.waiting) {
             // Seal only now, when the incarnation and therefore the log are final.
-            let (audience, sealed) =
-                call.readers.as_ref().map(|readers| self.identity.seal(readers, &mut call.changes)).unzip();
-            let audience = audience.unwrap_or(AudienceId::FEDERATION);
-            if self.open_own_log(now, audience, sealed.as_deref(), effects) {
-                waiting.push((audience, call));
-            } else {
-                effects.push(Effect::PublishRejected { token: call.token });
-            }
+            let key = call.readers.as_ref().map(|readers| self.key_for(now, readers));
+            key.iter().for_each(|key| self.identity.sealer.seal(key, &mut call.changes));
+            waiting.push((key, call));
         }
-        waiting.sort_by_key(|(audience, call)| (call.class, *audience));
-        let signed = waiting.iter().map(|(audience, waiting)| SignedPublication {
+        waiting.sort_by_key(|(key, call)| (call.class, key.as_ref().map(|key| key.reference().announced)));
+        let signed = waiting.iter().map(|(_, waiting)| SignedPublication {
             token: waiting.token,
-            log: self.identity.own_log(*audience),
+            log: self.own_log(),
             locations: vec![(Seq(0), 0); waiting.changes.len()],
         });
         let mut signed: Vec<SignedPublication> = signed.collect();
-        let mut group = Group::new(Class::Flash, AudienceId::FEDERATION);
-        for (call, (audience, PendingPublication { class, changes, .. })) in waiting.into_iter().enumerate() {
+        let mut group = Group::new(Class::Flash, None);
+        for (call, (key, PendingPublication { class, changes, .. })) in waiting.into_iter().enumerate() {
             for (index, change) in changes.into_iter().enumerate() {
-                if !group.can_add(class, audience, change.len()) {
-                    let full = std::mem::replace(&mut group, Group::new(class, audience));
+                if !group.can_add(class, key.as_deref().map(ContentKey::reference), change.len()) {
+                    let full = std::mem::replace(&mut group, Group::new(class, key.clone()));
                     self.sign_group(now, full, &mut signed);
                 }
                 group.bytes += change.len();
@@ -213,41 +162,45 @@ impl Replica {
         if group.changes.is_empty() {
             return;
         }
-        let seq = self.sign_entry(now, group.class, group.audience, group.changes);
+        let seq = self.sign_entry(now, group.class, group.key.as_deref(), group.changes);
         for (index, (call, change_index)) in (0_u16..).zip(group.sources) {
             signed[call].locations[change_index] = (seq, index);
         }
     }
 
-    fn sign_entry(&mut self, now: Now, class: Class, audience: AudienceId, changes: Vec<Vec<u8>>) -> Seq {
-        let log = self.identity.own_log(audience);
-        let (seq, prev) = self.logs.next(&log);
-        let entry = self.identity.sign(now, (audience, seq, prev), class, changes);
+    /// Returns the content key for `readers`. If there is none, creates one and signs its announcement.
+    fn key_for(&mut self, now: Now, readers: &Readers) -> Arc<ContentKey> {
+        self.identity.sealer.key_for(readers).unwrap_or_else(|| {
+            let (log, seq) = (self.own_log(), self.next_seq());
+            let key = self.identity.sealer.create_key(log, seq, readers);
+            // A later alert of any class may need the announcement, so it must be as urgent as the most urgent of them.
+            self.sign_entry(now, lane(Class::Flash, readers), Some(&key), vec![key.announcement().encode()]);
+            key
+        })
+    }
+
+    fn sign_entry(&mut self, now: Now, class: Class, key: Option<&ContentKey>, changes: Vec<Vec<u8>>) -> Seq {
+        let (seq, prev) = self.logs.next(&self.own_log());
+        let entry = self.identity.sign(now, (seq, prev), class, key, changes);
         let offered = self.logs.insert(&entry);
         assert_eq!(offered, Ok(InsertOutcome::New), "a newly signed entry must extend our own log");
         self.writes.stage(Arc::new(entry), EntrySource::Local, Placement::InPlace);
         seq
     }
 
-    /// Writes entry 0 of this incarnation's log for `audience`, unless it exists.
+    /// Writes entry 0 of this incarnation's log, unless it exists.
     ///
     /// Returns `false` if this node cannot write, because it is an observer or revoked, or the log cannot be opened or
     /// appended to.
-    fn open_own_log(
-        &mut self,
-        now: Now,
-        audience: AudienceId,
-        sealed: Option<&SealedLog>,
-        effects: &mut Vec<Effect>,
-    ) -> bool {
+    fn open_own_log(&mut self, now: Now, effects: &mut Vec<Effect>) -> bool {
         if self.trust.role(&self.identity.key()) != Some(MemberRole::Member) {
             return false;
         }
-        let own_log = self.identity.own_log(audience);
+        let own_log = self.own_log();
         if self.logs.next(&own_log).0.0 > 0 {
             return self.logs.can_append(&own_log);
         }
-        let checked = self.trust.check_log(self.identity.descriptor(audience));
+        let checked = self.trust.check_log(self.identity.descriptor());
         if let Err(reject) = checked.and_then(|checked| self.register_log(checked)) {
             effects.push(Effect::Event(Event::Rejected { peer: None, reject }));
             return false;
@@ -258,38 +211,29 @@ impl Replica {
         let open = LogOpen {
             certificate: self.identity.certificate.encode(),
             incarnation: self.identity.incarnation(),
-            audience,
-            previous: self.previous_log(audience),
-            sealing: sealed.map(SealedLog::sealing),
+            previous: self.previous_log(),
         };
-        // Readers need entry 0 to decrypt any sealed alert, so it must be as urgent as the most urgent of them.
-        let class = sealed.map_or(Class::Priority, |log| lane(Class::Flash, log.readers()));
-        self.sign_entry(now, class, audience, vec![Change::Open(open).encode()]);
+        self.sign_entry(now, Class::Priority, None, vec![Change::Open(open).encode()]);
         true
     }
 
     /// Returns a reference to this node's log from an earlier incarnation. The order of earlier incarnations is not
     /// known here, so the longest log is chosen.
-    fn previous_log(&self, audience: AudienceId) -> Option<PreviousLog> {
+    fn previous_log(&self) -> Option<PreviousLog> {
         let me = self.identity.owner();
-        let is_earlier = |log: &LogId, state: &LogState| {
-            state.owner() == me && state.checked.descriptor.audience == audience && !self.is_own(log)
-        };
+        let is_earlier = |log: &LogId, state: &LogState| state.owner() == me && !self.is_own(log);
         let earlier = self.logs.iter().filter(|(log, state)| is_earlier(log, state));
         let (log, state) = earlier.max_by_key(|(log, state)| (state.accepted().height, **log))?;
         let head = state.accepted();
         Some(PreviousLog { log: *log, height: Seq(head.height), head: head.head })
     }
 
-    /// Returns whether this node writes `log` in its current incarnation, for any audience.
+    /// Returns whether this node writes `log` in its current incarnation.
     pub fn is_own(&self, log: &LogId) -> bool {
-        let is_written_here = |state: &LogState| {
-            state.origin() == self.identity.key() && state.checked.descriptor.incarnation == self.identity.incarnation()
-        };
-        *log == self.own_log() || self.logs.get(log).is_some_and(is_written_here)
+        *log == self.own_log()
     }
 
-    /// Stops writing to this node's current logs and starts a new incarnation.
+    /// Stops writing to this node's current log and starts a new incarnation.
     pub fn abandon_own_logs(&mut self, reason: IncarnationReason, effects: &mut Vec<Effect>) {
         self.begin_incarnation(reason, effects);
     }

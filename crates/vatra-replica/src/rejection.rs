@@ -34,9 +34,6 @@ pub enum Reject {
         #[source]
         source: EntryError,
     },
-    /// A log belongs to an exercise but is not sealed.
-    #[error("exercise log {0} is not sealed")]
-    ForeignLog(LogId),
     /// An entry was written by an observer, or with a revoked key after its last valid entry.
     #[error("entry {seq} of log {log} was written by an observer or with a revoked key")]
     NotEntitled { log: LogId, seq: u64 },

@@ -3,7 +3,7 @@
 use vatra_model::certificate::SignedCertificate;
 use vatra_model::charter::Charter;
 use vatra_model::wire::LogDescriptor;
-use vatra_model::{AudienceId, EntryHash, Frontier, Head, Hlc, Incarnation, LogId, MonoMs, Secret, Seq, WallMs};
+use vatra_model::{EntryHash, Frontier, Head, Hlc, Incarnation, LogId, MonoMs, Secret, Seq, WallMs};
 
 use crate::broadcast::StrandedEntries;
 use crate::fetch::Fetch;
@@ -31,7 +31,7 @@ pub struct ReplicaConfig {
     pub certificates: Vec<SignedCertificate>,
     /// The software version that is sent to peers in the hello.
     pub software: String,
-    /// The seed for all randomness, including the keys of sealed logs. It must be secret and different on every start.
+    /// The seed for all randomness, including content keys. It must be secret and different on every start.
     pub seed: [u8; 32],
 }
 
@@ -280,17 +280,16 @@ impl Replica {
         self.identity.latest_hlc()
     }
 
-    /// Returns the ID of this node's current log for the whole federation.
+    /// Returns the ID of this node's current log.
     #[must_use]
     pub fn own_log(&self) -> LogId {
-        self.identity.own_log(AudienceId::FEDERATION)
+        self.identity.own_log()
     }
 
-    /// Returns the highest next sequence number across this node's current logs.
+    /// Returns the next sequence number of this node's current log.
     #[must_use]
     pub fn next_seq(&self) -> Seq {
-        let own = self.logs.iter().map(|(log, _)| log).filter(|log| self.is_own(log));
-        own.map(|log| self.logs.next(log).0).max().unwrap_or_default()
+        self.logs.next(&self.own_log()).0
     }
 
     /// Returns the durable contiguous height and last hash of `log`. An unknown log has height 0.

@@ -1,69 +1,70 @@
-//! Key management and encryption for the sealed logs that this node writes in its current incarnation.
+//! The content keys with which this node seals its entries.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use vatra_model::pack::Packer;
-use vatra_model::{Audience, AudienceId, LogId, Realm};
-use vatra_seal::{LogKey, Readers, SealedLog};
+use vatra_model::{LogId, Seq};
+use vatra_seal::{ContentKey, Readers};
 
-/// This node's sealed logs, one for each combination of audience and reader keys.
+/// Maximum number of content keys kept for writing. Readers whose key was evicted get a new one.
+const KEYS_MAX: usize = if cfg!(test) { 4 } else { 1024 };
+
+/// The keys that this process has announced in its current log, by audience and reader keys.
 pub(crate) struct Sealer {
     seed: [u8; 32],
-    key_count: u64,
-    logs: BTreeMap<Readers, (AudienceId, Arc<SealedLog>)>,
+    keys: BTreeMap<Readers, Arc<ContentKey>>,
     /// The compressor. It is large, so it is allocated on the first sealed change.
     packer: Option<Packer>,
 }
 
 impl Sealer {
     pub(crate) fn new(seed: [u8; 32]) -> Sealer {
-        Sealer { seed, key_count: 0, logs: BTreeMap::new(), packer: None }
+        Sealer { seed, keys: BTreeMap::new(), packer: None }
     }
 
-    /// Encrypts `changes` in place with the log key for `readers`, deriving a new key if needed. `id_of` maps an
-    /// audience ID to this node's log ID.
-    pub(crate) fn seal(
-        &mut self,
-        readers: &Readers,
-        changes: &mut [Vec<u8>],
-        id_of: impl FnOnce(&AudienceId) -> LogId,
-    ) -> (AudienceId, Arc<SealedLog>) {
-        if !self.logs.contains_key(readers) {
-            self.key_count += 1;
-            let key = LogKey::derive(&self.seed, self.key_count);
-            let realm = readers.audience().realm();
-            let id = realm.log(id_of(&key.audience_id(readers)));
-            self.resume(Arc::new(SealedLog::new(key, realm, id, readers.clone())));
+    pub(crate) fn key_for(&self, readers: &Readers) -> Option<Arc<ContentKey>> {
+        self.keys.get(readers).cloned()
+    }
+
+    /// Creates a key for `readers`, evicting the oldest if necessary. The caller must announce it at `seq` of `log`.
+    pub(crate) fn create_key(&mut self, log: LogId, seq: Seq, readers: &Readers) -> Arc<ContentKey> {
+        if self.keys.len() >= KEYS_MAX {
+            let oldest = self.keys.values().map(|key| key.reference().announced).min();
+            self.keys.retain(|_, key| Some(key.reference().announced) != oldest);
         }
-        let (audience, log) = self.logs[readers].clone();
+        let key = Arc::new(ContentKey::derive(&self.seed, log, seq, readers.clone()));
+        self.keys.insert(readers.clone(), key.clone());
+        key
+    }
+
+    /// Encrypts `changes` in place.
+    pub(crate) fn seal(&mut self, key: &ContentKey, changes: &mut [Vec<u8>]) {
         for change in changes {
-            *change = log.seal(self.packer.get_or_insert_default(), change);
+            *change = key.seal(self.packer.get_or_insert_default(), change);
         }
-        (audience, log)
     }
 
-    pub(crate) fn resume(&mut self, log: Arc<SealedLog>) {
-        self.logs.insert(log.readers().clone(), (log.audience_id(), log));
-    }
-
-    pub(crate) fn realm_of(&self, audience: AudienceId) -> Realm {
-        self.logs
-            .iter()
-            .find(|(_, (id, _))| *id == audience)
-            .map_or(Realm::OPS, |(readers, _)| readers.audience().realm())
-    }
-
-    pub(crate) fn has_log(&self, readers: &Readers) -> bool {
-        self.logs.contains_key(readers)
-    }
-
-    pub(crate) fn audiences(&self) -> impl Iterator<Item = &Audience> {
-        self.logs.keys().map(Readers::audience)
-    }
-
-    /// Drops all keys, because a new incarnation writes new logs with new keys.
+    /// Drops all keys. Required whenever their announcements may no longer be in this node's current log.
     pub(crate) fn clear(&mut self) {
-        self.logs.clear();
+        self.keys.clear();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn oldest_key_is_evicted_at_limit() {
+        let readers = |number: u64| {
+            let audience = vec![format!("M{number}").parse().unwrap()].try_into().unwrap();
+            Readers::with_keys(&audience, |_| None)
+        };
+        let mut sealer = Sealer::new([1; 32]);
+        for number in 1..=6 {
+            sealer.create_key(LogId([1; 16]), Seq(number), &readers(number));
+        }
+        assert_eq!(Vec::from_iter((1..=6).filter(|number| sealer.key_for(&readers(*number)).is_some())), [3, 4, 5, 6]);
     }
 }

@@ -253,7 +253,7 @@ impl Replica {
         self.logs.iter().map(status).collect()
     }
 
-    /// Returns the nodes that are known to have an entry, based on their advertised heights.
+    /// Returns the nodes that are known to have an entry, based on the heights and flash entries that they advertised.
     #[must_use]
     pub fn reach(&self, log: &LogId, seq: Seq) -> Reach {
         let (state, heights) = (self.logs.get(log), self.known_heights(log));
@@ -264,6 +264,9 @@ impl Replica {
             false => **height > seq.0,
         });
         let mut holders: BTreeSet<NodeKey> = nodes.map(|(node, _)| *node).collect();
+        let ahead =
+            self.gossip.beacons().iter().filter(|(_, latest)| !is_stray && latest.ahead.contains(&(*log, seq.0)));
+        holders.extend(ahead.map(|(node, _)| *node));
         if is_stray || state.is_some_and(|state| state.contains_durable(seq.0)) {
             holders.insert(self.identity.key());
         }

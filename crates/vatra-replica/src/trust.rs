@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use vatra_model::certificate::{NodeCertificate, SignedCertificate};
 use vatra_model::charter::{AdmitError, Charter, MemberRole, Writer};
 use vatra_model::wire::{Beacon, LogDescriptor, SignedBeacon, SignedPulse};
-use vatra_model::{AudienceId, ForkProof, InjectedScheme, LogId, MemberCode, NodeKey, Public, Realm, VerifyError};
+use vatra_model::{ForkProof, InjectedScheme, LogId, MemberCode, NodeKey, Public, VerifyError};
 
 use crate::input::Reject;
 use crate::log::CheckedFork;
@@ -236,7 +236,7 @@ impl Trust {
     ///
     /// # Errors
     ///
-    /// Returns [`Reject`] if the certificate is invalid in the log's term, or if the log belongs to an exercise but is not sealed.
+    /// Returns [`Reject`] if the certificate is invalid in the log's term.
     pub fn check_log(&self, descriptor: LogDescriptor) -> Result<CheckedLog, Reject> {
         let signed = SignedCertificate::decode(&descriptor.certificate).map_err(AdmitError::Certificate)?;
         let certificate = signed.certificate().clone();
@@ -251,10 +251,7 @@ impl Trust {
                 self.public(&certificate.key).map_err(malformed)?
             }
         };
-        let id = certificate.described_log(&descriptor);
-        if descriptor.realm != Realm::OPS && descriptor.audience == AudienceId::FEDERATION {
-            return Err(Reject::ForeignLog(id));
-        }
+        let id = certificate.log(descriptor.incarnation);
         Ok(CheckedLog { id, descriptor, certificate, role, public })
     }
 

@@ -261,6 +261,7 @@ impl Replica {
         self.writes.charter = self.writes.charter.take().or_else(|| failed.batch.charter.clone());
         self.writes.incarnation = self.writes.incarnation.or(failed.batch.incarnation.map(|(_, _, reason)| reason));
         self.writes.staged.clear();
+        self.identity.sealer.clear();
         self.fetch.repair.handle_write_failure(now.mono);
         self.logs.reset_entries();
         let before: BTreeMap<LogId, u64> = self.logs.durable_heights().collect();

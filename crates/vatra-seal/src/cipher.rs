@@ -32,7 +32,7 @@ pub enum OpenError {
     #[error("the data is sealed in a newer, unsupported format")]
     Newer,
     /// The ciphertext is malformed, has been modified, or was sealed under another key.
-    #[error("the data cannot be decrypted with its log's key")]
+    #[error("the data cannot be decrypted with its key")]
     Unreadable,
 }
 

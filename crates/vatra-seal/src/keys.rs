@@ -8,8 +8,11 @@ use hpke::kdf::HkdfSha256;
 use hpke::kem::X25519HkdfSha256 as X25519;
 use hpke::rand_core::{TryCryptoRng, TryRng};
 use hpke::{Deserializable, Kem, OpModeR, OpModeS, Serializable};
+use zeroize::Zeroizing;
 
-/// Maximum number of sealing keys per node, including old ones. Each key is tried on every wrap of a new log.
+use crate::cipher::Cipher;
+
+/// Maximum number of sealing keys per node, including old ones. Each key is tried on every wrap of a key announcement.
 pub const SEALING_KEYS_MAX: usize = 16;
 
 pub(crate) type Sender = AeadCtxS<ChaCha20Poly1305, HkdfSha256, X25519>;
@@ -44,6 +47,28 @@ impl SealingKeys {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
+    }
+
+    /// Adds the keys of `other`. Returns whether any of them is new.
+    pub fn merge(&mut self, other: &SealingKeys) -> bool {
+        let new = Vec::from_iter(other.0.iter().filter(|(public, _)| !self.contains(public)).cloned());
+        let has_new = !new.is_empty();
+        self.0.extend(new);
+        self.0.sort_by_key(|(public, _)| *public);
+        has_new
+    }
+
+    /// Returns a hash that identifies this set of keys.
+    #[must_use]
+    pub fn fingerprint(&self) -> [u8; 8] {
+        let keys = Vec::from_iter(self.public().map(|key| &key[..]));
+        *crate::cipher::mac(&[0; 32], "vatra key set v1", &keys).first_chunk().expect("the MAC has 32 bytes")
+    }
+
+    /// Returns the cipher for content keys at rest, derived from the secret whose public key starts with `prefix`.
+    pub(crate) fn storage_cipher(&self, prefix: &[u8]) -> Option<Cipher> {
+        let (_, private) = self.0.iter().find(|(public, _)| public.starts_with(prefix))?;
+        Some(Cipher::derive(&[], &Zeroizing::new(private.to_bytes().into()), "vatra stored key v1"))
     }
 
     /// Returns a receiver context for each key. Only trial decryption reveals which one is correct.

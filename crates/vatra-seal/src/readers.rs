@@ -1,4 +1,4 @@
-//! Reader list of a sealed log: an audience and the public key for each member's wrap.
+//! Reader list of a content key: an audience and the public key for each member's wrap.
 
 use vatra_model::charter::Charter;
 use vatra_model::exercise::Exercise;
@@ -6,12 +6,12 @@ use vatra_model::{Audience, MemberCode};
 
 use crate::keys;
 
-/// Size of one reader in the head of a log: the member code and the key.
+/// Size of one reader in the head of an announcement: the member code and the key.
 pub(crate) const READER_BYTES: usize = 8 + 32;
 /// Placeholder key for a member without a wrap. It has small order, so it cannot be a real key.
 const NO_KEY: [u8; 32] = [0; 32];
 
-/// An audience with its members' sealing keys. A change of any key requires a new log.
+/// An audience with its members' sealing keys. A change of any key requires a new content key.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Readers {
     audience: Audience,
@@ -47,7 +47,7 @@ impl Readers {
         self.audience.members().binary_search(&member).ok().map(|index| &self.keys[index]).filter(|key| **key != NO_KEY)
     }
 
-    /// Returns the audience members that cannot read the log, because they have no wrap or its key was never theirs.
+    /// Returns the audience members that cannot obtain the content key, because they have no wrap or its key was never theirs.
     #[must_use]
     pub fn without_key(&self, charter: &Charter) -> Vec<MemberCode> {
         let can_open =
@@ -55,11 +55,12 @@ impl Readers {
         self.audience.members().iter().copied().filter(|member| !can_open(*member)).collect()
     }
 
-    pub(crate) fn keys(&self) -> impl Iterator<Item = &[u8; 32]> {
+    /// Returns the sealing keys that have a wrap.
+    pub fn keys(&self) -> impl Iterator<Item = &[u8; 32]> {
         self.keys.iter().filter(|key| **key != NO_KEY)
     }
 
-    /// Returns the number of wraps in entry 0. It is padded to 4, 8, 16, 32 or 64, so that relays cannot count the
+    /// Returns the number of wraps in an announcement. It is padded to 4, 8, 16, 32 or 64, so that relays cannot count the
     /// readers.
     pub(crate) fn wrap_count(&self) -> usize {
         self.keys.len().next_power_of_two().max(4)

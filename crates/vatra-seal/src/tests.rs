@@ -1,14 +1,15 @@
-//! Tests of access to sealed logs and files, including attacks by a dishonest origin or relay.
+//! Tests of access to content keys and files, including attacks by a dishonest origin or relay.
 
 use std::io::{Read, Write};
 
 use proptest::prelude::*;
-use vatra_model::change::LogSealing;
+use vatra_model::change::KeyAnnouncement;
 use vatra_model::pack::Packer;
-use vatra_model::{Audience, LogId, MemberCode, Realm};
+use vatra_model::{Audience, Class, Entry, EntryDraft, EntryHash, Hlc, LogId, MemberCode, Realm, Secret, Seq};
+use zeroize::Zeroizing;
 
 use crate::{
-    LogKey, PLAIN_BYTES_MAX, Readers, SealedLog, SealedReader, SealedWriter, SealingKeys, UnwrapError, keys, public_key,
+    ContentKey, PLAIN_BYTES_MAX, Readers, SealedReader, SealedWriter, SealingKeys, UnwrapError, keys, public_key,
 };
 
 const LOG: LogId = LogId([7; 16]);
@@ -29,13 +30,25 @@ fn audience(members: &[&str]) -> Audience {
     members.iter().map(|member| code(member)).collect::<Vec<_>>().try_into().unwrap()
 }
 
-fn log(number: u64, members: &[&str]) -> SealedLog {
-    let readers = Readers::with_keys(&audience(members), |member| Some(public_key(&secret(member))));
-    SealedLog::new(LogKey::derive(&[1; 32], number), Realm::OPS, LOG, readers)
+fn readers(members: &[&str]) -> Readers {
+    Readers::with_keys(&audience(members), |member| Some(public_key(&secret(member))))
 }
 
-fn unwrap(reader: &str, log: &SealedLog, sealing: &LogSealing) -> Result<SealedLog, UnwrapError> {
-    SealedLog::unwrap(&keys_of(reader), (Realm::OPS, LOG, log.audience_id()), code("UA"), sealing)
+/// Returns a key whose secret depends only on `number`, as a dishonest origin could choose it.
+fn key(number: u8, members: &[&str]) -> ContentKey {
+    ContentKey::new(Zeroizing::new([number; 32]), LOG, Seq(1), readers(members))
+}
+
+/// Signs an entry that names `key` and contains `announcement`.
+fn entry(key: &ContentKey, announcement: &KeyAnnouncement) -> Entry {
+    let (realm, key, prev) = (key.realm(), Some(key.reference()), EntryHash([1; 32]));
+    let draft =
+        EntryDraft { realm, log: LOG, seq: Seq(1), prev, hlc: Hlc(1), class: Class::Flash, expires_hours: 0, key };
+    Entry::sign(&draft, vec![announcement.encode()], &Secret::from_seed(&[1; 32])).unwrap().into_entry()
+}
+
+fn unwrap(reader: &str, key: &ContentKey, announcement: &KeyAnnouncement) -> Result<ContentKey, UnwrapError> {
+    ContentKey::unwrap(&keys_of(reader), &entry(key, announcement), code("UA"))
 }
 
 fn sealed_file(bytes: &[u8]) -> Vec<u8> {
@@ -65,75 +78,84 @@ fn hpke_suite_matches_rfc_9180_vector_a_2_1() {
 
 #[test]
 fn sealed_formats_match_golden_file() {
-    let log = log(0, &["LT", "UA"]);
-    let LogSealing { wraps, head } = log.sealing();
+    let key = ContentKey::derive(&[1; 32], LOG, Seq(1), readers(&["LT", "UA"]));
+    let KeyAnnouncement { wraps, head } = key.announcement();
     let file = sealed_file(b"a bundle");
     let ends = [&file[..64], &file[file.len() - 16..]].concat();
-    let actual = [log.audience_id().0.to_vec(), wraps, head, log.seal(&mut Packer::new(), b"a change"), ends];
-    assert_eq!(actual.map(hex::encode)[..], include_str!("../golden/sealed-1.hex").lines().collect::<Vec<_>>());
+    let actual = [key.reference().id.0.to_vec(), wraps, head, key.seal(&mut Packer::new(), b"a change"), ends];
+    assert_eq!(actual.map(hex::encode)[..], include_str!("../golden/sealed-2.hex").lines().collect::<Vec<_>>());
 }
 
 #[test]
-fn only_readers_open_log_and_size_hides_reader_count() {
-    let (written, mut packer) = (log(0, &["LT", "UA"]), Packer::new());
-    let read = unwrap("LT", &written, &written.sealing()).unwrap();
-    let saved = read.save(&keys_of("LT")).unwrap();
+fn only_readers_unwrap_key_and_size_hides_reader_count() {
+    let (written, mut packer) = (key(0, &["LT", "UA"]), Packer::new());
+    let saved = unwrap("LT", &written, &written.announcement()).unwrap().save(&keys_of("LT")).unwrap();
     let sealed = written.seal(&mut packer, b"a change");
-    let loaded = SealedLog::load(&keys_of("LT"), Realm::OPS, LOG, &saved).unwrap();
+    let loaded = ContentKey::load(&keys_of("LT"), &saved).unwrap();
     assert_eq!(
-        (loaded.readers(), &loaded.open(&mut packer, &sealed).unwrap()[..]),
-        (written.readers(), &b"a change"[..])
+        (loaded.reference(), loaded.readers(), &loaded.open(&mut packer, &sealed).unwrap()[..]),
+        (written.reference(), written.readers(), &b"a change"[..])
     );
-    assert_eq!(unwrap("PL", &written, &written.sealing()).err(), Some(UnwrapError::NoMatchingKey));
-    let sizes = |log: SealedLog| (log.sealing().wraps.len(), log.sealing().head.len());
-    assert_eq!(sizes(log(0, &["UA"])), sizes(log(0, &["EE", "LT", "NATO", "UA"])));
+    assert!(ContentKey::load(&keys_of("UA"), &saved).is_none());
+    assert_eq!(unwrap("PL", &written, &written.announcement()).err(), Some(UnwrapError::NoMatchingKey));
+    let sizes = |key: ContentKey| (key.announcement().encode().len(), key.save(&keys_of("UA")).unwrap().len());
+    assert_eq!(sizes(key(0, &["UA"])), sizes(key(0, &["EE", "LT", "NATO", "UA"])));
 }
 
 #[test]
-fn ciphertext_is_bound_to_log_and_realm() {
-    let (written, mut packer) = (log(0, &["LT", "UA"]), Packer::new());
-    let sealed = written.seal(&mut packer, b"a change");
-    for (realm, id) in [(Realm::OPS, LogId([8; 16])), (Realm([1; 8]), LOG)] {
-        let copied =
-            SealedLog::unwrap(&keys_of("LT"), (realm, id, written.audience_id()), code("UA"), &written.sealing());
-        assert_eq!(copied.err(), Some(UnwrapError::NoMatchingKey));
-        let same_key = SealedLog::new(LogKey::derive(&[1; 32], 0), realm, id, written.readers().clone());
-        assert!(same_key.open(&mut packer, &sealed).is_err());
+fn key_is_bound_to_log_sequence_number_and_realm() {
+    let written = key(0, &["LT", "UA"]);
+    let moves: [fn(&mut Entry); 3] = [
+        |entry| entry.header.log = LogId([8; 16]),
+        |entry| entry.header.seq = Seq(2),
+        |entry| entry.header.realm = Realm([1; 8]),
+    ];
+    for relocate in moves {
+        let mut copied = entry(&written, &written.announcement());
+        relocate(&mut copied);
+        assert_eq!(ContentKey::unwrap(&keys_of("LT"), &copied, code("UA")).err(), Some(UnwrapError::NoMatchingKey));
     }
+    let sealed = written.seal(&mut Packer::new(), b"a change");
+    let elsewhere = ContentKey::new(Zeroizing::new([0; 32]), LogId([8; 16]), Seq(1), written.readers().clone());
+    assert!(elsewhere.open(&mut Packer::new(), &sealed).is_err());
+    assert_ne!(elsewhere.reference().id, written.reference().id);
 }
 
 #[test]
-fn inconsistently_sealed_log_is_rejected_by_all_readers() {
-    let (honest, other_key) = (log(0, &["EE", "LT", "UA"]), log(1, &["EE", "LT", "UA"]));
-    let with_wraps = |wraps| LogSealing { wraps, ..honest.sealing() };
-    let wrap = |log: &SealedLog, reader| log.save(&keys_of(reader)).unwrap()[..80].to_vec();
+fn same_seed_and_location_give_each_audience_its_own_key() {
+    let [first, second] =
+        [["LT", "UA"], ["PL", "UA"]].map(|to| ContentKey::derive(&[1; 32], LOG, Seq(1), readers(&to)));
+    assert!(second.open(&mut Packer::new(), &first.seal(&mut Packer::new(), b"a change")).is_err());
+}
+
+#[test]
+fn inconsistent_announcement_is_rejected_by_all_readers() {
+    let (honest, other_key) = (key(0, &["EE", "LT", "UA"]), key(1, &["EE", "LT", "UA"]));
+    let with_wraps = |wraps| KeyAnnouncement { wraps, ..honest.announcement() };
+    let wrap = |key: &ContentKey, reader| key.wrap(&public_key(&secret(code(reader)))).unwrap();
     let cases = [
         ("two keys for two readers", with_wraps([vec![1], wrap(&honest, "LT"), wrap(&other_key, "EE")].concat())),
-        ("a reader without a wrap", with_wraps(log(0, &["EE", "LT"]).sealing().wraps)),
-        ("a wrap for an undeclared reader", with_wraps(log(0, &["EE", "LT", "PL", "UA"]).sealing().wraps)),
-        ("a second entry 0 with another key", other_key.sealing()),
-        ("a second entry 0 with other readers", log(0, &["EE", "LT", "PL", "UA"]).sealing()),
+        ("a reader without a wrap", with_wraps(key(0, &["EE", "LT"]).announcement().wraps)),
+        ("a wrap for an undeclared reader", with_wraps(key(0, &["EE", "LT", "PL", "UA"]).announcement().wraps)),
+        ("a second announcement with another key", other_key.announcement()),
+        ("a second announcement with other readers", key(0, &["EE", "LT", "PL", "UA"]).announcement()),
     ];
-    for (case, sealing) in cases {
+    for (case, announcement) in cases {
         for reader in ["EE", "LT"] {
-            assert_eq!(unwrap(reader, &honest, &sealing).err(), Some(UnwrapError::Inconsistent), "{case} at {reader}");
+            let error = unwrap(reader, &honest, &announcement).err();
+            assert_eq!(error, Some(UnwrapError::Inconsistent), "{case} at {reader}");
         }
     }
-    let without_writer = log(0, &["EE", "LT"]);
-    assert_eq!(unwrap("LT", &without_writer, &without_writer.sealing()).err(), Some(UnwrapError::Inconsistent));
+    let without_writer = key(0, &["EE", "LT"]);
+    assert_eq!(unwrap("LT", &without_writer, &without_writer.announcement()).err(), Some(UnwrapError::Inconsistent));
 }
 
 #[test]
 fn invalid_member_key_does_not_block_other_readers() {
     let small_order = std::array::from_fn(|index| u8::from(index == 0));
     let key = |member| Some(if member == code("PL") { small_order } else { public_key(&secret(member)) });
-    let written = SealedLog::new(
-        LogKey::derive(&[1; 32], 0),
-        Realm::OPS,
-        LOG,
-        Readers::with_keys(&audience(&["LT", "PL", "UA"]), key),
-    );
-    assert_eq!(unwrap("LT", &written, &written.sealing()).unwrap().readers().key_of(code("PL")), None);
+    let written = ContentKey::derive(&[1; 32], LOG, Seq(1), Readers::with_keys(&audience(&["LT", "PL", "UA"]), key));
+    assert_eq!(unwrap("LT", &written, &written.announcement()).unwrap().readers().key_of(code("PL")), None);
 }
 
 #[test]
@@ -156,11 +178,11 @@ proptest! {
         change in prop_oneof![0..2_000_usize, Just(PLAIN_BYTES_MAX)].prop_flat_map(|length| prop::collection::vec(any::<u8>(), length)),
         offset: prop::sample::Index,
     ) {
-        let (log, mut packer) = (log(0, &["UA"]), Packer::new());
-        let mut sealed = log.seal(&mut packer, &change);
+        let (key, mut packer) = (key(0, &["UA"]), Packer::new());
+        let mut sealed = key.seal(&mut packer, &change);
         prop_assert!(sealed.len().is_power_of_two() && (256..=65_536).contains(&sealed.len()));
-        prop_assert_eq!(log.open(&mut packer, &sealed), Ok(change));
+        prop_assert_eq!(key.open(&mut packer, &sealed), Ok(change));
         *offset.get_mut(&mut sealed) ^= 1;
-        prop_assert!(log.open(&mut packer, &sealed).is_err());
+        prop_assert!(key.open(&mut packer, &sealed).is_err());
     }
 }

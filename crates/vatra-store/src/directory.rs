@@ -19,10 +19,8 @@ use self::lock::lock;
 use crate::durable_file::{self, create_private_dir};
 use crate::engine::{EngineError, EngineKind};
 
-/// The on-disk format version that this version writes.
-pub const FORMAT_VERSION: u32 = 3;
-/// The oldest readable format version. It has no write-ahead log, and is upgraded when the store is opened.
-const FORMAT_VERSION_MIN: u32 = 2;
+/// The on-disk format version that this version reads and writes.
+pub const FORMAT_VERSION: u32 = 4;
 const FORMAT_HEADER: &str = "vatra store format";
 const FORMAT_BYTES_MAX: u64 = 4096;
 const BALLAST_BYTES: u64 = 4 * 1024 * 1024;
@@ -123,7 +121,6 @@ pub(crate) struct StoreDirectory {
     dir: PathBuf,
     engine: EngineKind,
     is_complete: bool,
-    version: u32,
     lock: Arc<Locks>,
 }
 
@@ -152,7 +149,7 @@ impl StoreDirectory {
                 format
             }
         };
-        if !(FORMAT_VERSION_MIN..=FORMAT_VERSION).contains(&found.version) {
+        if found.version != FORMAT_VERSION {
             let (dir, found) = (dir.to_path_buf(), found.version);
             return Err(OpenError::UnsupportedFormat { dir, found, supported: FORMAT_VERSION });
         }
@@ -160,8 +157,7 @@ impl StoreDirectory {
             return Err(OpenError::EngineMismatch { dir: dir.to_path_buf(), found: found.engine, wanted });
         }
         let (dir_path, lock) = (dir.to_path_buf(), Arc::new(lock));
-        let Format { version, is_complete, .. } = found;
-        let directory = StoreDirectory { dir: dir_path, engine: wanted, is_complete, version, lock };
+        let directory = StoreDirectory { dir: dir_path, engine: wanted, is_complete: found.is_complete, lock };
         let data = directory.data_path();
         match (found.is_complete, data.exists()) {
             (true, false) => return Err(OpenError::DataMissing { path: data }),
@@ -187,14 +183,14 @@ impl StoreDirectory {
         &self.dir
     }
 
-    /// Durably marks the store as initialised in the current format version.
+    /// Durably marks the store as initialised.
     pub(crate) fn mark_complete(&mut self) -> Result<(), OpenError> {
-        if self.is_complete && self.version == FORMAT_VERSION {
+        if self.is_complete {
             return Ok(());
         }
         durable_file::sync_directory(&self.dir).map_err(io_error(&self.dir, "fsync"))?;
         write_format(&self.dir, &Format { version: FORMAT_VERSION, engine: self.engine, is_complete: true })?;
-        (self.is_complete, self.version) = (true, FORMAT_VERSION);
+        self.is_complete = true;
         Ok(())
     }
 

@@ -1,7 +1,7 @@
 //! Row types and their fixed on-disk key and value layouts. All integers are big-endian.
 
 use vatra_model::view::SUMMARY_BYTES;
-use vatra_model::{EntryHash, LogId, Position, RecordId, Seq, WallMs};
+use vatra_model::{EntryHash, KeyId, LogId, Position, RecordId, Seq, WallMs};
 
 /// A stored entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -51,6 +51,8 @@ pub struct StreamRow {
     pub received: WallMs,
     /// The previous `summary`, if the change altered it.
     pub before: Option<[u8; SUMMARY_BYTES]>,
+    /// The key that the entry is sealed with, if any.
+    pub key: Option<KeyId>,
 }
 
 impl StreamRow {
@@ -118,7 +120,7 @@ impl MetaKey {
 pub(crate) const ENTRY_KEY_BYTES: usize = LogId::LEN + 8;
 const STRAY_KEY_BYTES: usize = ENTRY_KEY_BYTES + EntryHash::LEN;
 const HISTORY_KEY_BYTES: usize = RecordId::LEN + 8;
-/// Size of a stream row's value without the optional previous summary.
+/// Size of a stream row's value without the optional previous summary and key id.
 const STREAM_VALUE_BYTES: usize = 16 + 8 + 2 + 16 + 1 + SUMMARY_BYTES + 8;
 pub(crate) const ID_VALUE_BYTES: usize = 8 + 8 + 8;
 
@@ -171,25 +173,25 @@ impl StreamRow {
             &self.summary,
             &self.received.0.to_be_bytes(),
         ]);
-        [&fixed[..], self.before.as_ref().map_or(&[], |before| &before[..])].concat()
+        let before = self.before.as_ref().map_or(&[][..], |before| &before[..]);
+        [&fixed[..], before, self.key.as_ref().map_or(&[], |key| &key.0[..])].concat()
     }
 
     pub(crate) fn decode(position: Position, value: &[u8]) -> Option<StreamRow> {
         let mut fields = FieldReader(value);
-        let mut row = StreamRow {
+        let row = StreamRow {
             position,
             log: LogId(fields.take()?),
             seq: Seq(fields.u64()?),
             change_index: u16::from_be_bytes(fields.take()?),
             record: RecordId(fields.take()?),
             kind: u8::from_be_bytes(fields.take()?),
-            summary: fields.summary()?,
+            summary: fields.take()?,
             received: WallMs(fields.u64()?),
-            before: None,
+            // A key id is shorter than a summary, so the remaining length shows which of the two are present.
+            before: fields.take(),
+            key: fields.take().map(KeyId),
         };
-        if !fields.0.is_empty() {
-            row.before = Some(fields.take()?);
-        }
         fields.end(row)
     }
 }
@@ -229,19 +231,6 @@ impl FieldReader<'_> {
         Some(*field)
     }
 
-    /// Reads a summary. Rows from version 0.1 have a 16-byte summary, which is padded with zeros.
-    fn summary(&mut self) -> Option<[u8; SUMMARY_BYTES]> {
-        const OLD_BYTES: usize = 16;
-        let is_old = self.0.len() < SUMMARY_BYTES + 8;
-        if !is_old {
-            return self.take();
-        }
-        let old: [u8; OLD_BYTES] = self.take()?;
-        let mut summary = [0; SUMMARY_BYTES];
-        summary[..OLD_BYTES].copy_from_slice(&old);
-        Some(summary)
-    }
-
     pub(crate) fn u64(&mut self) -> Option<u64> {
         self.take().map(u64::from_be_bytes)
     }
@@ -266,17 +255,19 @@ mod tests {
             summary: [6; SUMMARY_BYTES],
             received: WallMs(7),
             before: None,
+            key: None,
         }
     }
 
     #[test]
     fn rows_and_keys_round_trip() {
-        let row = stream_row();
-        assert_eq!(StreamRow::decode(row.position, &row.encode()), Some(row));
-        assert_eq!(StreamRow::decode(row.position, &row.encode()[1..]), None);
-        let row = StreamRow { before: Some([8; SUMMARY_BYTES]), ..row };
-        assert_eq!(StreamRow::decode(row.position, &row.encode()), Some(row));
-        assert_eq!(StreamRow::decode(row.position, &row.encode()[1..]), None);
+        for before in [None, Some([8; SUMMARY_BYTES])] {
+            for key in [None, Some(KeyId([9; 16]))] {
+                let row = StreamRow { before, key, ..stream_row() };
+                assert_eq!(StreamRow::decode(row.position, &row.encode()), Some(row));
+                assert_eq!(StreamRow::decode(row.position, &row.encode()[1..]), None);
+            }
+        }
         let id = IdRow { created: Position(1), latest: Position(2), flags: [3; 8] };
         assert_eq!(IdRow::decode(&id.encode()), Some(id));
         assert_eq!(IdRow::decode(&[0; 25]), None);

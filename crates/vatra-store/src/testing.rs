@@ -59,5 +59,6 @@ fn stream_row(seq: u64, index: u64, position: Position, record: RecordId) -> Str
         summary: [5; SUMMARY_BYTES],
         received: WallMs(1_700_000_000_000),
         before: None,
+        key: None,
     }
 }

@@ -1,9 +1,10 @@
 //! Stream cursors and their text encoding.
 //!
 //! A cursor `<store id>.<position>` is valid only in the store that issued it. A portable cursor `p1.<frontier>`
-//! encodes the subscriber's frontier (a version vector with one height per log) and is valid on any node.
+//! encodes the subscriber's frontier (a version vector with one height per log) and is valid on any node. A node delivers
+//! sealed events only for the sealing keys that it has, so the frontier can differ by key: see [`CursorPart`].
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::str::FromStr;
 
@@ -14,6 +15,8 @@ use vatra_model::{LogId, Position};
 
 /// Maximum length of an encoded cursor, in bytes. Comparable to typical HTTP header size limits.
 pub const CURSOR_BYTES_MAX: usize = 16 * 1024;
+/// Maximum number of parts in a portable cursor.
+pub const CURSOR_PARTS_MAX: usize = 8;
 /// Prefix of a version 1 portable cursor.
 const PORTABLE_PREFIX: &str = "p1.";
 /// Size of one log's entry in a portable cursor, in bytes: the log ID followed by the little-endian height.
@@ -56,8 +59,42 @@ impl fmt::Display for Cursor {
 pub enum ResumePoint {
     /// A position in one store.
     Cursor(Cursor),
-    /// The subscriber's frontier: the number of contiguous entries that it has received from each log.
-    Portable(BTreeMap<LogId, u64>),
+    /// The subscriber's frontier. It has received every event that at least one of the parts covers.
+    Portable(Vec<CursorPart>),
+}
+
+/// The first bytes of a public sealing key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct KeyTag([u8; 4]);
+
+impl KeyTag {
+    /// Returns the tag of a public sealing key.
+    #[must_use]
+    pub fn of(key: &[u8; 32]) -> KeyTag {
+        KeyTag([key[0], key[1], key[2], key[3]])
+    }
+}
+
+/// The events that a subscriber has received from a node with certain sealing keys.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CursorPart {
+    /// The number of contiguous entries of each log that the part covers.
+    pub heights: BTreeMap<LogId, u64>,
+    /// The sealing keys whose events the part covers, or `None` for all. It always covers unsealed events.
+    pub keys: Option<BTreeSet<KeyTag>>,
+}
+
+impl fmt::Display for CursorPart {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut bytes = Vec::with_capacity(self.heights.len() * PORTABLE_LOG_BYTES);
+        for (log, height) in &self.heights {
+            bytes.extend_from_slice(&log.0);
+            bytes.extend_from_slice(&height.to_le_bytes());
+        }
+        write!(f, "{PORTABLE_PREFIX}{}", BASE64_URL_SAFE_NO_PAD.encode(bytes))?;
+        let Some(keys) = &self.keys else { return Ok(()) };
+        write!(f, ".{}", BASE64_URL_SAFE_NO_PAD.encode(Vec::from_iter(keys.iter().flat_map(|tag| tag.0))))
+    }
 }
 
 /// Error returned for a cursor that cannot be used with this store. No events are lost; the subscriber decides how to
@@ -110,13 +147,8 @@ impl fmt::Display for ResumePoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             ResumePoint::Cursor(cursor) => cursor.fmt(f),
-            ResumePoint::Portable(heights) => {
-                let mut bytes = Vec::with_capacity(heights.len() * PORTABLE_LOG_BYTES);
-                for (log, height) in heights {
-                    bytes.extend_from_slice(&log.0);
-                    bytes.extend_from_slice(&height.to_le_bytes());
-                }
-                write!(f, "{PORTABLE_PREFIX}{}", BASE64_URL_SAFE_NO_PAD.encode(bytes))
+            ResumePoint::Portable(parts) => {
+                f.write_str(&Vec::from_iter(parts.iter().map(ToString::to_string)).join("~"))
             }
         }
     }
@@ -130,9 +162,11 @@ impl FromStr for ResumePoint {
         if text.len() > CURSOR_BYTES_MAX {
             return Err(malformed());
         }
-        let parsed = match text.strip_prefix(PORTABLE_PREFIX) {
-            Some(frontier) => parse_portable(frontier).map(ResumePoint::Portable),
-            None => parse_cursor(text).map(ResumePoint::Cursor),
+        let parsed = if text.starts_with(PORTABLE_PREFIX) {
+            let parts: Option<Vec<_>> = text.split('~').map(parse_part).collect();
+            parts.filter(|parts| parts.len() <= CURSOR_PARTS_MAX).map(ResumePoint::Portable)
+        } else {
+            parse_cursor(text).map(ResumePoint::Cursor)
         };
         parsed.ok_or_else(malformed)
     }
@@ -154,6 +188,18 @@ fn parse_cursor(text: &str) -> Option<Cursor> {
     let is_canonical = position.bytes().all(|b| b.is_ascii_digit()) && (position == "0" || !position.starts_with('0'));
     let position = position.parse().ok().filter(|_| is_canonical)?;
     Some(Cursor { store: StoreId(id), position: Position(position) })
+}
+
+fn parse_part(text: &str) -> Option<CursorPart> {
+    let text = text.strip_prefix(PORTABLE_PREFIX)?;
+    let Some((heights, keys)) = text.split_once('.') else {
+        return Some(CursorPart { heights: parse_portable(text)?, keys: None });
+    };
+    let bytes = BASE64_URL_SAFE_NO_PAD.decode(keys).ok()?;
+    let (tags, rest) = bytes.as_chunks();
+    let keys =
+        (rest.is_empty() && tags.is_sorted_by(|a, b| a < b)).then(|| tags.iter().copied().map(KeyTag).collect())?;
+    Some(CursorPart { heights: parse_portable(heights)?, keys: Some(keys) })
 }
 
 fn parse_portable(text: &str) -> Option<BTreeMap<LogId, u64>> {
@@ -189,7 +235,9 @@ mod tests {
         let text = "07070707070707070707070707070707.42";
         assert_eq!(text.parse(), Ok(resume_point(42, OURS)));
         assert_eq!(resume_point(42, OURS).to_string(), text);
-        for bad in ["", "42", "07.42", ".", "07070707070707070707070707070707.", "p1.!", "p1.AAAA"] {
+        for bad in
+            ["", "42", "07.42", ".", "07070707070707070707070707070707.", "p1.!", "p1.AAAA", "p1..AA", "p1.~", "p1.~x"]
+        {
             assert!(matches!(bad.parse::<ResumePoint>(), Err(CursorError::Malformed { .. })), "{bad:?} was accepted");
         }
         for position in ["+1", "-1", "01", "1 ", "18446744073709551616"] {
@@ -216,10 +264,14 @@ mod tests {
 
     fn resume_points() -> impl Strategy<Value = ResumePoint> {
         let heights = prop::collection::btree_map(any::<[u8; 16]>(), any::<u64>(), 0..8);
+        let keys = prop::option::of(prop::collection::btree_set(any::<[u8; 4]>().prop_map(KeyTag), 0..4));
+        let part = (heights, keys).prop_map(|(heights, keys)| CursorPart {
+            heights: heights.into_iter().map(|(log, height)| (LogId(log), height)).collect(),
+            keys,
+        });
         prop_oneof![
             (any::<[u8; 16]>(), any::<u64>()).prop_map(|(store, position)| resume_point(position, StoreId(store))),
-            heights
-                .prop_map(|h| ResumePoint::Portable(h.into_iter().map(|(log, height)| (LogId(log), height)).collect())),
+            prop::collection::vec(part, 1..4).prop_map(ResumePoint::Portable),
         ]
     }
 

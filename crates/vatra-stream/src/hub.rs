@@ -211,7 +211,7 @@ impl Hub {
         let subscription =
             Subscription::new(Arc::clone(&self.shared), id, at, cursor_error, Interest { filter, clearance });
         match start {
-            Start::After(ResumePoint::Portable(heights)) => subscription.with_frontier(heights.clone(), last),
+            Start::After(ResumePoint::Portable(parts)) => subscription.with_frontier(parts.clone(), last),
             _ => subscription,
         }
     }

@@ -1,12 +1,11 @@
 //! The interface through which this crate reads the durable events of a node's store.
 
-use std::collections::BTreeMap;
-
 use tokio::sync::watch;
 use vatra_model::view::{ItemTag, Summary};
-use vatra_model::{LogId, Position, RecordId};
+use vatra_model::{Position, RecordId};
 use vatra_store::ReadError;
 
+use crate::cursor::CursorPart;
 use crate::cursor::StoreId;
 use crate::event::{NodeChangeCounts, StoredEvent};
 
@@ -102,7 +101,7 @@ pub trait EventSource: Send + Sync + 'static {
     /// Fails if the store cannot be read.
     fn undelivered_ranges(
         &self,
-        _heights: &BTreeMap<LogId, u64>,
+        _frontier: &[CursorPart],
         to: Position,
     ) -> Result<Vec<(Position, Position)>, ReadError> {
         Ok(vec![(Position(self.pruned_to().0 + 1), to)])

@@ -3,7 +3,7 @@
 mod out_of_order;
 mod undelivered;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::fmt;
 use std::future::pending;
 use std::pin::Pin;
@@ -14,10 +14,10 @@ use std::time::{Duration, SystemTime};
 use thiserror::Error;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, Sleep, sleep_until};
-use vatra_model::{LogId, Position, WallMs};
+use vatra_model::{Position, WallMs};
 use vatra_store::ReadError;
 
-use crate::cursor::{CursorError, ResumePoint};
+use crate::cursor::{CursorError, CursorPart, ResumePoint};
 use crate::dedup::ItemDeduplicator;
 use crate::event::{EncodedEvent, LocalEvent, NodeChange, NodeChangeCounts};
 use crate::hub::HubState;
@@ -161,7 +161,7 @@ pub struct Subscription {
     incomplete: Option<String>,
     /// Frontier of a portable cursor and the last position at subscription time, until `undelivered` has been computed
     /// from them.
-    pending_frontier: Option<(BTreeMap<LogId, u64>, Position)>,
+    pending_frontier: Option<(Vec<CursorPart>, Position)>,
     /// Ranges of the existing stream that the subscriber has not received from another node.
     undelivered: UndeliveredRanges,
     /// Receiver for node state changes and the counts last delivered, if the subscriber opted in.
@@ -207,9 +207,9 @@ impl Subscription {
         }
     }
 
-    /// Skips the events up to `to` that the frontier `heights` of a portable cursor already covers.
-    pub(crate) fn with_frontier(mut self, heights: BTreeMap<LogId, u64>, to: Position) -> Subscription {
-        self.pending_frontier = Some((heights, to));
+    /// Skips the events up to `to` that the `parts` of a portable cursor already covers.
+    pub(crate) fn with_frontier(mut self, parts: Vec<CursorPart>, to: Position) -> Subscription {
+        self.pending_frontier = Some((parts, to));
         self
     }
 
@@ -394,9 +394,9 @@ impl Subscription {
 
     /// Scans the store for the ranges that a portable cursor does not cover. Does nothing after the first call.
     async fn resolve_frontier(&mut self) -> Result<(), StreamError> {
-        let Some((heights, to)) = self.pending_frontier.take() else { return Ok(()) };
+        let Some((parts, to)) = self.pending_frontier.take() else { return Ok(()) };
         let (at, shared) = (self.at, Arc::clone(&self.shared));
-        match tokio::task::spawn_blocking(move || shared.source.undelivered_ranges(&heights, to)).await {
+        match tokio::task::spawn_blocking(move || shared.source.undelivered_ranges(&parts, to)).await {
             Ok(Ok(ranges)) => {
                 self.undelivered = UndeliveredRanges::new(ranges, to);
                 self.at = self.undelivered.skip_from(at);

@@ -8,12 +8,12 @@ use std::sync::Arc;
 
 use vatra_model::pack::Packer;
 use vatra_model::view::{Summary, View};
-use vatra_model::{AudienceId, Change, Position, RecordId, record_id};
+use vatra_model::{Change, Position, RecordId, record_id};
 use vatra_projection::listing::Listing;
 use vatra_projection::origins::Origins;
 use vatra_projection::views::{DocumentRow, Views};
 use vatra_record::Record;
-use vatra_seal::SealedLog;
+use vatra_seal::ContentKey;
 
 use crate::sim::changes::DecodedChange;
 use crate::sim::node::Node;
@@ -26,7 +26,7 @@ pub fn check(world: &World) -> Vec<String> {
     for (index, node) in world.nodes.iter().enumerate() {
         let is_idle = node.outputs.is_none() && node.disk.unreadable.is_empty() && !node.disk.has_corrupt_index;
         let Some(core) = node.core.as_ref().filter(|core| is_idle && core.is_caught_up()) else { continue };
-        if core.views().origins.sealed().is_empty() {
+        if !has_sealed_entries(core.views()) {
             continue;
         }
         let listed = sealed_records(core.views());
@@ -40,6 +40,14 @@ pub fn check(world: &World) -> Vec<String> {
         }
     }
     violations
+}
+
+/// Returns whether a node has an index row for a key announcement or a sealed entry.
+fn has_sealed_entries(views: &Views) -> bool {
+    let has_rows = |prefix: &&str| {
+        views.reader.index_with_prefix(prefix.as_bytes(), None, 1).is_ok_and(|page| page.last.is_some())
+    };
+    ["key/", "untried/", "tried/", "closed/"].iter().any(has_rows)
 }
 
 /// Returns the sealed records that a node lists.
@@ -79,28 +87,25 @@ fn has_plaintext_on_disk(views: &Views, records: &BTreeMap<RecordId, View>) -> a
 fn expected(node: &Node) -> BTreeMap<RecordId, View> {
     let (disk, keys, mut packer) = (node.disk.durable(), node.site.sealing_keys(), Packer::new());
     let mut entries = disk.all();
-    // The first entry of a sealed log carries its wrapped key, so it must be processed before the others.
+    // A key announcement has a lower sequence number than the entries that are sealed with its key.
     entries.sort_by_key(|entry| entry.header().seq);
-    let mut logs = BTreeMap::new();
+    let mut unwrapped = BTreeMap::new();
     let mut records: BTreeMap<RecordId, Vec<DecodedChange>> = BTreeMap::new();
     for entry in &entries {
         let header = entry.header();
-        let (Some(row), Some((author, origin))) = (disk.logs.get(&header.log), disk.origin(&header.log)) else {
-            continue;
-        };
-        if row.descriptor.audience == AudienceId::FEDERATION || !disk.covers(&header.log, header.seq.0, entry.hash()) {
+        let (Some(reference), Some((author, origin))) = (header.key, disk.origin(&header.log)) else { continue };
+        let name = (header.log, header.realm, reference);
+        if header.is_announcement() {
+            unwrapped.extend(ContentKey::unwrap(&keys, entry.entry(), author).ok().map(|key| (name, key)));
+        }
+        if header.is_announcement() || !disk.covers(&header.log, header.seq.0, entry.hash()) {
             continue;
         }
         for (id, bytes) in entry.changes().filter_map(|(id, _, bytes)| Some((id, bytes?))) {
-            if let (0, Ok(Change::Open(open))) = (header.seq.0, Change::decode(bytes)) {
-                let names = (header.realm, header.log, row.descriptor.audience);
-                let log = open.sealing.and_then(|sealing| SealedLog::unwrap(&keys, names, author, &sealing).ok());
-                logs.extend(log.map(|log| (header.log, log)));
-            }
-            let open = |log: &SealedLog| {
-                Some(Change::decode(&log.open(&mut packer, bytes).ok()?).ok()?.with_audience(log.readers().audience()))
+            let open = |key: &ContentKey| {
+                Some(Change::decode(&key.open(&mut packer, bytes).ok()?).ok()?.with_audience(key.readers().audience()))
             };
-            let Some(change) = logs.get(&header.log).and_then(open) else { continue };
+            let Some(change) = unwrapped.get(&name).and_then(open) else { continue };
             if disk.hidden_changes().contains(&id) {
                 continue;
             }

@@ -84,7 +84,7 @@ impl Image {
             return;
         }
         for (id, index, _) in entry.changes() {
-            if dropped.contains(&ChangeRef { log, seq, index, id }) {
+            if dropped.contains(&ChangeRef::of(entry.entry(), &entry.hash(), index)) {
                 hidden.insert(id);
                 touched.insert(entry.hash());
             }

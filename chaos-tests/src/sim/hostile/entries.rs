@@ -8,8 +8,8 @@ use vatra_model::entry::Slot;
 use vatra_model::keys::LABEL_ENTRY;
 use vatra_model::wire::{EntriesFrame, LogDescriptor, Message, Run, RunEntry, WireSlot};
 use vatra_model::{
-    AudienceId, Change, ChangeId, CheckedEntry, Class, Edit, Entry, EntryDraft, EntryHash, Hlc, LogId, Realm, RecordId,
-    SectionId, Seq,
+    Change, ChangeId, CheckedEntry, Class, Edit, Entry, EntryDraft, EntryHash, Hlc, LogId, Realm, RecordId, SectionId,
+    Seq,
 };
 
 use vatra_node::core::local::LocalOp;
@@ -50,8 +50,6 @@ impl World {
         LogDescriptor {
             certificate: self.nodes[node].site.certificate.encode().into(),
             incarnation: replica.incarnation(),
-            audience: AudienceId::FEDERATION,
-            realm: Realm::OPS,
         }
     }
 
@@ -73,6 +71,7 @@ impl World {
             hlc: next.hlc,
             class: Class::Routine,
             expires_hours: 0,
+            key: None,
         };
         let entry = Entry::sign(&draft, changes, &hostile.secret).expect("the changes are within the size limit");
         self.ledger.entry((next.log, next.seq)).or_default().insert(entry.hash());
@@ -189,6 +188,7 @@ impl World {
             hlc: next.hlc,
             class: Class::Routine,
             expires_hours: 0,
+            key: None,
         };
         // The entry is not added to the ledger, so the S3 checker reports any node that stores it.
         let entry = Entry::sign(&draft, vec![change], &hostile.secret).expect("the change is within the size limit");
@@ -288,12 +288,14 @@ impl World {
             hlc: own.hlc,
             class: Class::Routine,
             expires_hours: 0,
+            key: None,
         };
         let signature = hostile.secret.sign(LABEL_ENTRY, &draft.header_for(&slots).encode());
         let entry = RunEntry {
             hlc: own.hlc.0,
             class: Class::Routine as u8,
             expires_hours: 0,
+            sealed: None,
             signature,
             changes: changes.into_iter().map(|bytes| WireSlot::Present(bytes.into())).collect(),
             changes_len: None,

@@ -18,6 +18,7 @@ impl World {
             hlc: 0,
             class: 99,
             expires_hours: u32::MAX,
+            sealed: None,
             signature: [0; 64],
             changes: Vec::new(),
             changes_len: Some(u32::MAX),

@@ -89,8 +89,8 @@ fn wrong_magic_and_version_are_reported() {
     let text: Vec<u8> = sample().into_iter().filter(|byte| *byte != b'\r').collect();
     assert!(matches!(read_error(&text), ReadError::NotABundle));
     let mut newer = sample();
-    newer[8] = 2;
-    assert!(matches!(read_error(&newer), ReadError::Version { found: 2 }));
+    newer[8] = 3;
+    assert!(matches!(read_error(&newer), ReadError::Version { found: 3 }));
 }
 
 #[test]

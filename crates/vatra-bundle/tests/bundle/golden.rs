@@ -9,7 +9,7 @@ use crate::support::*;
 fn bundle_matches_golden_file() {
     let mut entries = log(0, &[b"first".to_vec(), b"second".to_vec()]);
     entries.extend(log(1, &[b"third".to_vec()]));
-    let golden = include_str!("../golden/bundle-v1.hex").trim();
+    let golden = include_str!("../golden/bundle-v2.hex").trim();
     let (bytes, _) = bundle(&charter(), &entries);
     // Compare only the uncompressed manifest and charter. The output of zstd may change between versions, but old
     // chunks must remain readable.
@@ -36,7 +36,7 @@ fn head_len(bytes: &[u8]) -> usize {
 fn receipt_matches_golden_file() {
     let counts = ImportCounts { bundle: BundleId([9; 32]), new: 5, duplicate: 6, rejected: 7 };
     let receipt = receipt(2, Some(counts));
-    let golden = include_str!("../golden/receipt-v1.hex").trim();
+    let golden = include_str!("../golden/receipt-v2.hex").trim();
     assert_eq!(hex::encode(receipt.sign(&node(1))), golden);
     assert_eq!(SignedReceipt::open(&hex::decode(golden).unwrap()).unwrap().receipt(), &receipt);
 }

@@ -2,7 +2,7 @@
 
 use proptest::prelude::*;
 use sha2::{Digest, Sha256};
-use vatra_bundle::{BUNDLE_MAGIC, CHUNK_BYTES_MAX, ReadError, ReadLimits};
+use vatra_bundle::{BUNDLE_MAGIC, CHUNK_BYTES_MAX, FORMAT_VERSION, ReadError, ReadLimits};
 use vatra_model::keys::LABEL_BUNDLE;
 use vatra_model::pack::Packer;
 
@@ -17,7 +17,7 @@ struct Forger {
 impl Forger {
     fn new() -> Forger {
         let mut bytes = BUNDLE_MAGIC.to_vec();
-        bytes.push(1);
+        bytes.push(FORMAT_VERSION);
         let mut hash = Sha256::new();
         hash.update(LABEL_BUNDLE.as_bytes());
         hash.update(&bytes);
@@ -160,7 +160,7 @@ proptest! {
     #[test]
     fn arbitrary_bytes_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..400), kind in 0..6_u8) {
         let mut framed = BUNDLE_MAGIC.to_vec();
-        framed.push(1);
+        framed.push(FORMAT_VERSION);
         framed.extend(&bytes);
         prop_assert!(read(&framed, None).is_err());
         let mut forger = Forger::new();

@@ -8,7 +8,7 @@ use vatra_model::certificate::{NodeCertificate, SignedCertificate};
 use vatra_model::charter::{Charter, CharterEpoch, CharterMember, MemberRole, SignedEpoch};
 use vatra_model::wire::LogDescriptor;
 use vatra_model::{
-    AudienceId, CheckedEntry, Class, Entry, EntryDraft, EntryHash, Hlc, Incarnation, LogId, Realm, Secret, Seq, WallMs,
+    CheckedEntry, Class, Entry, EntryDraft, EntryHash, Hlc, Incarnation, LogId, Realm, Secret, Seq, WallMs,
 };
 
 /// Limits that no test bundle exceeds.
@@ -94,16 +94,11 @@ pub(crate) fn next_charter(change: impl FnOnce(&mut CharterEpoch)) -> Charter {
 }
 
 pub(crate) fn descriptor(member: u8) -> LogDescriptor {
-    LogDescriptor {
-        certificate: certificate(member).encode().into(),
-        incarnation: Incarnation(7),
-        audience: AudienceId::FEDERATION,
-        realm: Realm::OPS,
-    }
+    LogDescriptor { certificate: certificate(member).encode().into(), incarnation: Incarnation(7) }
 }
 
 pub(crate) fn log_of(member: u8) -> LogId {
-    LogId::derive(code(member), &node(member).node_key(), Incarnation(7), &AudienceId::FEDERATION)
+    LogId::derive(code(member), &node(member).node_key(), Incarnation(7))
 }
 
 /// Builds a member's log with one entry per element of `texts`.
@@ -119,6 +114,7 @@ pub(crate) fn log(member: u8, texts: &[Vec<u8>]) -> Vec<Entry> {
             hlc: Hlc(1000 + seq),
             class: Class::ALL[text.len() % 4],
             expires_hours: 0,
+            key: None,
         };
         let entry = Entry::sign(&draft, vec![text.clone()], &node(member)).unwrap();
         prev = entry.hash();

@@ -8,11 +8,11 @@ use minicbor::data::Type;
 use super::keys::*;
 use super::keys::{KEY_HEAD, KEY_WRAPS};
 use super::{
-    Change, ChangeError, Create, Edit, IdSource, LogOpen, LogSealing, Op, PreviousLog, RecordKind, SectionId, Source,
-    Value,
+    Change, ChangeError, Create, Edit, IdSource, KeyAnnouncement, LogOpen, Op, PreviousLog, RecordKind, SectionId,
+    Source, Value,
 };
 use crate::cbor;
-use crate::ids::{AudienceId, ChangeId, EntryHash, Incarnation, LogId, MemberCode, ParseIdError, RecordId, Seq};
+use crate::ids::{ChangeId, EntryHash, Incarnation, LogId, MemberCode, ParseIdError, RecordId, Seq};
 use crate::limits::{
     CHANGE_BYTES_MAX, CHANGE_DEPS_MAX, CHANGE_OPS_MAX, EXTERNAL_ID_BYTES_MAX, FIELD_NAME_BYTES_MAX, RECORD_WRITERS_MAX,
     SET_KEY_BYTES_MAX,
@@ -35,7 +35,6 @@ pub(super) struct RawChange {
     source: Source,
     certificate: Option<Vec<u8>>,
     incarnation: Option<Incarnation>,
-    audience: Option<AudienceId>,
     previous: Option<PreviousLog>,
     wraps: Option<Vec<u8>>,
     head: Option<Vec<u8>>,
@@ -86,11 +85,14 @@ impl RawChange {
             KEY_WRAPS => self.wraps = Some(read_bytes(d, "wraps")?),
             KEY_HEAD => self.head = Some(read_bytes(d, "head")?),
             KEY_INCARNATION => self.incarnation = Some(Incarnation(cbor::unsigned(d, "incarnation")?)),
-            KEY_AUDIENCE => self.audience = Some(AudienceId(cbor::fixed(d, "audience")?)),
             KEY_PREVIOUS => self.previous = Some(read_previous(d)?),
             _ => cbor::skip(d, "an unknown value")?,
         }
         Ok(())
+    }
+
+    pub(super) fn into_announcement(self) -> Option<KeyAnnouncement> {
+        (self.kind? == TYPE_ANNOUNCEMENT).then_some(KeyAnnouncement { wraps: self.wraps?, head: self.head? })
     }
 
     pub(super) fn into_change(self) -> Result<Change, ChangeError> {
@@ -116,9 +118,7 @@ impl RawChange {
             TYPE_OPEN => Ok(Change::Open(LogOpen {
                 certificate: self.certificate.ok_or(missing("certificate"))?,
                 incarnation: self.incarnation.ok_or(missing("incarnation"))?,
-                audience: self.audience.ok_or(missing("audience"))?,
                 previous: self.previous,
-                sealing: self.wraps.zip(self.head).map(|(wraps, head)| LogSealing { wraps, head }),
             })),
             kind => Ok(Change::Unknown { kind }),
         }

@@ -4,7 +4,7 @@ use minicbor::Encoder;
 
 use super::keys::*;
 use super::keys::{KEY_HEAD, KEY_WRAPS};
-use super::{Create, Edit, IdSource, LogOpen, Op, SectionId, Source, Value};
+use super::{Create, Edit, IdSource, KeyAnnouncement, LogOpen, Op, SectionId, Source, Value};
 
 pub(super) type EncodeResult = Result<(), minicbor::encode::Error<std::convert::Infallible>>;
 pub(super) type Writer<'a> = Encoder<&'a mut Vec<u8>>;
@@ -65,19 +65,19 @@ fn encode_token_name(e: &mut Writer<'_>, token_name: Option<&str>) -> EncodeResu
 }
 
 pub(super) fn encode_open(e: &mut Writer<'_>, open: &LogOpen) -> EncodeResult {
-    e.map(4 + u64::from(open.previous.is_some()) + 2 * u64::from(open.sealing.is_some()))?
-        .u64(KEY_TYPE)?
-        .u64(TYPE_OPEN)?;
+    e.map(3 + u64::from(open.previous.is_some()))?.u64(KEY_TYPE)?.u64(TYPE_OPEN)?;
     e.u64(KEY_CERTIFICATE)?.bytes(&open.certificate)?;
     e.u64(KEY_INCARNATION)?.u64(open.incarnation.0)?;
-    e.u64(KEY_AUDIENCE)?.bytes(&open.audience.0)?;
     if let Some(previous) = &open.previous {
         e.u64(KEY_PREVIOUS)?.array(3)?.bytes(&previous.log.0)?;
         e.u64(previous.height.0)?.bytes(&previous.head.0)?;
     }
-    if let Some(sealing) = &open.sealing {
-        e.u64(KEY_WRAPS)?.bytes(&sealing.wraps)?.u64(KEY_HEAD)?.bytes(&sealing.head)?;
-    }
+    Ok(())
+}
+
+pub(super) fn encode_announcement(e: &mut Writer<'_>, announcement: &KeyAnnouncement) -> EncodeResult {
+    e.map(3)?.u64(KEY_TYPE)?.u64(TYPE_ANNOUNCEMENT)?;
+    e.u64(KEY_WRAPS)?.bytes(&announcement.wraps)?.u64(KEY_HEAD)?.bytes(&announcement.head)?;
     Ok(())
 }
 

@@ -11,6 +11,7 @@ fn draft(seq: u64) -> EntryDraft {
         hlc: Hlc(0x0102_0304_0506_0708),
         class: Class::Priority,
         expires_hours: 72,
+        key: None,
     }
 }
 
@@ -25,9 +26,9 @@ fn public() -> Public {
 #[test]
 fn header_and_signature_match_golden_files() {
     let entry = Entry::sign(&draft(3), vec![b"one".to_vec(), b"two".to_vec()], &secret()).expect("small");
-    let golden = include_str!("../../tests/golden/entry-header-v1.hex").trim();
+    let golden = include_str!("../../tests/golden/entry-header-v2.hex").trim();
     assert_eq!(hex::encode(entry.header().encode()), golden);
-    let signature = include_str!("../../tests/golden/entry-signature-v1.hex").trim();
+    let signature = include_str!("../../tests/golden/entry-signature-v2.hex").trim();
     assert_eq!(hex::encode(entry.entry().signature), signature);
 }
 

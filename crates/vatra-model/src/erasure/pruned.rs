@@ -61,6 +61,11 @@ impl Pruned {
         self.insert((log, point(seq.0, index.into()), point(seq.0, end)));
     }
 
+    /// Prunes the entries `first..=last` completely.
+    pub fn add_entries(&mut self, log: LogId, first: u64, last: u64) {
+        self.insert((log, point(first, 0), point(last, POINTS)));
+    }
+
     /// Prunes the header of an entry if all its changes are pruned.
     pub fn add_header(&mut self, log: LogId, seq: Seq) {
         if self.has_changes(log, seq.0, seq.0) {

@@ -89,7 +89,7 @@ mod tests {
     use super::*;
     use crate::entry::HEADER_LEN;
     use crate::fork::{ForkProof, SignedHeader};
-    use crate::ids::{AudienceId, EntryHash, Incarnation, LogId, Realm};
+    use crate::ids::{EntryHash, Incarnation, LogId};
     use crate::time::WallMs;
 
     fn hello(certificate: usize, software: usize) -> Message {
@@ -108,16 +108,12 @@ mod tests {
     }
 
     fn frame(logs: usize, certificate: usize, runs: usize, entries: usize, changes: usize) -> Message {
-        let log = LogDescriptor {
-            certificate: vec![0; certificate].into(),
-            incarnation: Incarnation(1),
-            audience: AudienceId::FEDERATION,
-            realm: Realm::OPS,
-        };
+        let log = LogDescriptor { certificate: vec![0; certificate].into(), incarnation: Incarnation(1) };
         let entry = RunEntry {
             hlc: 0,
             class: 0,
             expires_hours: 0,
+            sealed: None,
             signature: [0; 64],
             changes: vec![WireSlot::Erased([0; 32]); changes],
             changes_len: None,
@@ -136,8 +132,8 @@ mod tests {
         let beacon = |bytes| Message::Beacon(SignedBeacon { body: vec![0; bytes], signature: [0; 64] });
         let charter = |bytes| Message::Charter { bytes: vec![0; bytes] };
         let fork = |certificate| {
-            let (incarnation, audience, realm) = (Incarnation(1), AudienceId::FEDERATION, Realm::OPS);
-            let log = LogDescriptor { certificate: vec![0; certificate].into(), incarnation, audience, realm };
+            let incarnation = Incarnation(1);
+            let log = LogDescriptor { certificate: vec![0; certificate].into(), incarnation };
             let signed = SignedHeader { header: [0; HEADER_LEN], signature: [0; 64] };
             Message::Fork(Box::new(ForkProof { log, first: signed, second: signed }))
         };

@@ -28,6 +28,9 @@ pub struct Pulse {
     pub frontier_hash: [u8; 32],
     /// Heights of the most recently changed logs. At most [`super::PULSE_HEIGHTS_MAX`].
     pub heights: Vec<(LogId, u64)>,
+    /// The latest flash entries that the node stores beyond a gap, where no height covers them. At most
+    /// [`super::PULSE_AHEAD_MAX`].
+    pub ahead: Vec<(LogId, u64)>,
 }
 
 /// An encoded pulse with its signature.
@@ -92,6 +95,7 @@ mod tests {
             writable: true,
             frontier_hash: [6; 32],
             heights: vec![(LogId([7; 16]), 8)],
+            ahead: vec![(LogId([7; 16]), 10)],
         };
         let signed = SignedPulse::sign(&pulse, &secret);
         let key = Public::new(&secret.node_key().0).expect("valid key");

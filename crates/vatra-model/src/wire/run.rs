@@ -5,8 +5,8 @@ use std::sync::Arc;
 use bincode::{Decode, Encode};
 
 use crate::class::Class;
-use crate::entry::{CheckedEntry, Entry, EntryDraft, EntryError, EntryHeader, Slot};
-use crate::ids::{AudienceId, EntryHash, Incarnation, LogId, Realm, Seq};
+use crate::entry::{CheckedEntry, Entry, EntryDraft, EntryError, EntryHeader, KeyRef, Slot};
+use crate::ids::{EntryHash, Incarnation, LogId, Realm, Seq};
 use crate::keys::{Public, SignatureBytes};
 use crate::time::Hlc;
 
@@ -17,10 +17,6 @@ pub struct LogDescriptor {
     pub certificate: Arc<[u8]>,
     /// Incarnation of the origin's store.
     pub incarnation: Incarnation,
-    /// Audience that may read the log.
-    pub audience: AudienceId,
-    /// Realm of the log's entries.
-    pub realm: Realm,
 }
 
 /// A batch of entries, grouped into runs.
@@ -56,6 +52,8 @@ pub struct RunEntry {
     pub class: u8,
     /// Hours after which the entry may be pruned, or 0 for never.
     pub expires_hours: u32,
+    /// Realm and key of a sealed entry or key announcement. Other entries belong to the operations realm.
+    pub sealed: Option<(Realm, KeyRef)>,
     /// The origin's signature.
     pub signature: SignatureBytes,
     /// The changes, in order.
@@ -99,8 +97,8 @@ impl Run {
     ///
     /// # Errors
     /// Returns the sequence number of the first invalid entry, and the reason.
-    pub fn check(self, realm: Realm, origin: &Public) -> Result<Vec<Arc<CheckedEntry>>, (Seq, EntryError)> {
-        let mut position = RunPosition { realm, log: self.log, seq: Seq(self.first), prev: self.prev };
+    pub fn check(self, origin: &Public) -> Result<Vec<Arc<CheckedEntry>>, (Seq, EntryError)> {
+        let mut position = RunPosition { log: self.log, seq: Seq(self.first), prev: self.prev };
         let mut entries: Vec<Arc<CheckedEntry>> = Vec::with_capacity(self.entries.len());
         for run_entry in self.entries {
             if let Some(last) = entries.last() {
@@ -120,7 +118,6 @@ impl Run {
 /// The header fields that an entry inherits from its position in a run.
 #[derive(Clone, Copy, Debug)]
 struct RunPosition {
-    realm: Realm,
     log: LogId,
     seq: Seq,
     prev: EntryHash,
@@ -143,20 +140,23 @@ impl RunEntry {
             hlc: entry.header.hlc.0,
             class: entry.header.class as u8,
             expires_hours: entry.header.expires_hours,
+            sealed: entry.header.key.map(|key| (entry.header.realm, key)),
             signature: entry.signature,
             changes: entry.changes.iter().map(wire).collect(),
             changes_len: erased.then_some(entry.header.changes_len),
         }
     }
 
-    fn rebuild(self, RunPosition { realm, log, seq, prev }: RunPosition) -> Result<Entry, EntryError> {
+    fn rebuild(self, RunPosition { log, seq, prev }: RunPosition) -> Result<Entry, EntryError> {
         let class = Class::from_u8(self.class).ok_or(EntryError::Class(self.class))?;
         let slot = |slot| match slot {
             WireSlot::Present(bytes) => Slot::Present(bytes),
             WireSlot::Erased(hash) => Slot::Erased(hash),
         };
         let changes: Vec<Slot> = self.changes.into_iter().map(slot).collect();
-        let draft = EntryDraft { realm, log, seq, prev, hlc: Hlc(self.hlc), class, expires_hours: self.expires_hours };
+        let (realm, key) = self.sealed.map_or((Realm::OPS, None), |(realm, key)| (realm, Some(key)));
+        let (hlc, expires_hours) = (Hlc(self.hlc), self.expires_hours);
+        let draft = EntryDraft { realm, log, seq, prev, hlc, class, expires_hours, key };
         let header = draft.header_for(&changes);
         let header = EntryHeader { changes_len: self.changes_len.unwrap_or(header.changes_len), ..header };
         Ok(Entry { header, signature: self.signature, changes })
@@ -185,6 +185,7 @@ mod tests {
                 hlc: Hlc(1000 + seq),
                 class: Class::Routine,
                 expires_hours: 0,
+                key: None,
             };
             let entry = Entry::sign(&draft, changes.clone(), &secret).expect("small");
             prev = entry.hash();
@@ -199,7 +200,7 @@ mod tests {
         let run = Run::of(&entries.iter().collect::<Vec<_>>()).expect("two entries");
         let message = Message::Entries(EntriesFrame { request: Some(7), logs: vec![], runs: vec![run] });
         let bytes = codec::encode(&message);
-        assert_eq!(hex::encode(&bytes), include_str!("../../tests/golden/entries-frame-v1.hex").trim());
+        assert_eq!(hex::encode(&bytes), include_str!("../../tests/golden/entries-frame-v2.hex").trim());
         assert_eq!(codec::decode::<Message>(&bytes, "a message"), Ok(message));
     }
 
@@ -217,6 +218,7 @@ mod tests {
             6 => entry.changes[0] = WireSlot::Erased([7; 32]),
             7 => run.prev.0[0] ^= 1,
             8 => run.first += 1,
+            9 => entry.sealed = Some((Realm::OPS, KeyRef { id: crate::KeyId([1; 16]), announced: Seq(1) })),
             _ => run.log.0[0] ^= 1,
         }
         run
@@ -227,12 +229,32 @@ mod tests {
         let key = Public::new(&Secret::from_seed(&[1; 32]).node_key().0).expect("valid key");
         let entries = chain(&[vec![b"first".to_vec()], vec![b"second".to_vec(), b"third".to_vec()]]);
         let run = Run::of(&entries.iter().collect::<Vec<_>>()).expect("two entries");
-        for case in 0..=9 {
-            let result = tampered(&run, case).check(Realm::OPS, &key);
+        for case in 0..=10 {
+            let result = tampered(&run, case).check(&key);
             assert!(result.is_err(), "tampering case {case}: {result:?}");
         }
-        assert!(run.clone().check(Realm([9; 8]), &key).is_err());
-        assert!(run.check(Realm::OPS, &key).is_ok());
+        assert!(run.check(&key).is_ok());
+    }
+
+    #[test]
+    fn realm_and_key_are_signed_and_validated() {
+        let secret = Secret::from_seed(&[1; 32]);
+        let public = Public::new(&secret.node_key().0).expect("valid key");
+        let (exercise, id) = (Realm([9; 8]), crate::KeyId([1; 16]));
+        let run = |realm, announced: Option<u64>| {
+            let key = announced.map(|seq| KeyRef { id, announced: Seq(seq) });
+            let (log, prev, class) = (LogId([3; 16]), EntryHash([1; 32]), Class::Bulk);
+            let draft = EntryDraft { realm, log, seq: Seq(5), prev, hlc: Hlc(1), class, expires_hours: 0, key };
+            Run::from_first(Entry::sign(&draft, vec![vec![1]], &secret).expect("small").entry())
+        };
+        assert!(run(exercise, Some(1)).check(&public).is_ok() && run(exercise, Some(5)).check(&public).is_ok());
+        assert!(run(exercise, None).check(&public).is_err(), "an exercise entry must be sealed");
+        for announced in [0, 6] {
+            assert_eq!(run(Realm::OPS, Some(announced)).check(&public), Err((Seq(5), EntryError::Key)));
+        }
+        let mut moved = run(exercise, Some(1));
+        moved.entries[0].sealed = Some((Realm::OPS, KeyRef { id, announced: Seq(1) }));
+        assert!(moved.check(&public).is_err(), "an exercise entry must not verify as a real one");
     }
 
     proptest! {
@@ -245,7 +267,7 @@ mod tests {
             let bytes = codec::encode(&run);
             let run: Run = codec::decode(&bytes, "a run").expect("valid encoding");
             let key = Public::new(&Secret::from_seed(&[1; 32]).node_key().0).expect("valid key");
-            let rebuilt = run.check(Realm::OPS, &key).expect("valid signatures");
+            let rebuilt = run.check(&key).expect("valid signatures");
             let rebuilt: Vec<&Entry> = rebuilt.iter().map(|entry| entry.entry()).collect();
             prop_assert_eq!(rebuilt, entries[from..].iter().collect::<Vec<_>>());
         }

@@ -11,8 +11,7 @@ use vatra_model::draft::AlertDraft;
 use vatra_model::limits::AHEAD_ENTRIES_MAX;
 use vatra_model::wire::LogDescriptor;
 use vatra_model::{
-    AudienceId, Change, Class, Entry, EntryDraft, EntryHash, Frontier, Head, Hlc, Incarnation, Position, Realm, Seq,
-    WallMs,
+    Change, Class, Entry, EntryDraft, EntryHash, Frontier, Head, Hlc, Incarnation, Position, Realm, Seq, WallMs,
 };
 use vatra_replica::Input;
 
@@ -159,14 +158,9 @@ fn log_of_lt(config: &NodeConfig, count: usize) -> (LogDescriptor, Vec<Entry>) {
 
 /// Like `log_of_lt`, but diverges from that log at sequence number `fork_seq`.
 fn branch_of_lt(config: &NodeConfig, count: usize, fork_seq: u64) -> (LogDescriptor, Vec<Entry>) {
-    let descriptor = LogDescriptor {
-        certificate: config.certificate.encode().into(),
-        incarnation: Incarnation(5),
-        audience: AudienceId::FEDERATION,
-        realm: Realm::OPS,
-    };
+    let descriptor = LogDescriptor { certificate: config.certificate.encode().into(), incarnation: Incarnation(5) };
     let secret = config.key.secret();
-    let log = config.certificate.certificate().described_log(&descriptor);
+    let log = config.certificate.certificate().log(descriptor.incarnation);
     let mut prev = EntryHash::ZERO;
     let mut entries = Vec::with_capacity(count);
     for seq in 0..count as u64 {
@@ -184,6 +178,7 @@ fn branch_of_lt(config: &NodeConfig, count: usize, fork_seq: u64) -> (LogDescrip
             hlc: Hlc(seq),
             class: if seq == 0 { Class::Routine } else { Class::Flash },
             expires_hours: 0,
+            key: None,
         };
         let entry =
             Entry::sign(&draft, vec![Change::Create(create).encode()], &secret).expect("entry is within limits");

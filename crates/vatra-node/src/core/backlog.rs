@@ -83,12 +83,13 @@ impl NodeCore {
         }
         let expiry = self.projector.notices_due_at(now.wall);
         let expiry = expiry.map(|due| now.mono.plus(due.0.saturating_sub(now.wall.0)));
-        let has_work = self.projector.has_work()
+        let has_work = self.projector.has_due_work()
             || self.backlog.reemit_cursor.is_some()
             || self.backlog.origin_quarantine.has_work();
         let due = expiry
             .into_iter()
             .chain(has_work.then_some(now.mono))
+            .chain(self.projector.next_trial_at().map(|at| at.max(now.mono)))
             .chain(self.removal_deadline())
             .chain(self.pruning_deadline())
             .min()?;
@@ -135,7 +136,8 @@ impl NodeCore {
     /// Applies pending changes that did not fit in the commit that delivered their dependencies, and continues
     /// retractions caused by revocations.
     fn continue_projection(&mut self, now: Now) -> anyhow::Result<()> {
-        if self.projector.has_work() { self.project_more(now, Vec::new(), None) } else { Ok(()) }
+        self.projector.set_clock(now.mono);
+        if self.projector.has_due_work() { self.project_more(now, Vec::new(), None) } else { Ok(()) }
     }
 
     /// Projects and commits `entries` without involving the replica. If `quarantine_key` is given, the same commit

@@ -256,7 +256,7 @@ pub(crate) fn new_incarnation_reason(
     incarnation: IncarnationRow,
 ) -> anyhow::Result<Option<&'static str>> {
     Ok(match fence.state() {
-        // The end of one of this node's logs is unknown. Reusing a sequence number would fork the log.
+        // The end of this node's log is unknown. Reusing a sequence number would fork the log.
         _ if !stored.knows_log_ends(me, incarnation.number) => {
             Some("a log row or one of the newest entries is corrupt")
         }
@@ -301,14 +301,9 @@ pub(crate) struct StoredLogs {
 }
 
 impl StoredLogs {
-    /// Returns whether the end of every log that `node` wrote in `incarnation` is known.
+    /// Returns whether the end of the log that `node` wrote in `incarnation` is known.
     pub(crate) fn knows_log_ends(&self, node: &NodeCertificate, incarnation: Incarnation) -> bool {
-        let own = self
-            .logs
-            .iter()
-            .map(|log| log.row.descriptor.realm.log(node.log(incarnation, &log.row.descriptor.audience)));
-        self.corrupt_rows == 0
-            && (self.corrupt_tails.is_empty() || !own.into_iter().any(|log| self.corrupt_tails.contains(&log)))
+        self.corrupt_rows == 0 && !self.corrupt_tails.contains(&node.log(incarnation))
     }
 }
 

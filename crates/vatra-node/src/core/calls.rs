@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use vatra_model::change::{Create, Op, SERIAL, Value};
 use vatra_model::charter::MemberRole;
 use vatra_model::view::AlertView;
-use vatra_model::{Change, Class, LogId, MemberCode, Position, RecordId, RecordKind, Seq};
+use vatra_model::{Change, Class, KeyId, LogId, MemberCode, Position, RecordId, RecordKind, Seq};
 use vatra_projection::ProjectionError;
 use vatra_projection::projector::Positions;
 use vatra_replica::{Effect, Input, Now};
@@ -169,7 +169,7 @@ impl NodeCore {
                 changed: true,
                 created: stored.is_new,
                 kept_fields: publication.kept_fields,
-                without_key: self.members_without_key(&log, (!stored.is_new).then_some(stored.record)),
+                without_key: self.members_without_key(stored.key, (!stored.is_new).then_some(stored.record)),
             })),
             None => Some(
                 publication
@@ -363,10 +363,6 @@ impl NodeCore {
         let visible = loaded.and_then(|loaded| loaded.view().map(|view| (loaded, view)));
         let Some((loaded, view)) = visible else { return Err(LocalError::NotFound(record)) };
         options.check(self.me.member, &view)?;
-        let is_receipt = matches!(&op, LocalOp::Respond { draft, .. } if draft.received_at.is_some());
-        if is_receipt && view.audience().is_some_and(|audience| !self.replica.has_spare_exercise_quota(audience)) {
-            return Err(LocalError::TooManyAudiences);
-        }
         if let LocalOp::Erase { reason, .. } = &op {
             return self.erase(snapshot, &view, reason);
         }
@@ -417,19 +413,19 @@ impl NodeCore {
             changed: false,
             created: false,
             kept_fields: Vec::new(),
-            without_key: self.members_without_key(&row.log, Some(record)),
+            without_key: self.members_without_key(row.key, Some(record)),
         })
     }
 
-    /// Returns the audience members that cannot decrypt a change in `log`, or any earlier change of the `edited`
+    /// Returns the audience members that cannot decrypt a change sealed with `key`, or any earlier change of the `edited`
     /// record.
-    fn members_without_key(&self, log: &LogId, edited: Option<RecordId>) -> Vec<MemberCode> {
+    fn members_without_key(&self, key: Option<KeyId>, edited: Option<RecordId>) -> Vec<MemberCode> {
         let views = self.views();
-        if views.origins.key_of(log).is_none() {
+        if key.is_none() {
             return Vec::new();
         }
         let earlier = edited.and_then(|record| views.source_entries(&views.reader.snapshot().ok()?, record).ok());
-        let logs = earlier.iter().flatten().map(|entry| &entry.log).chain([log]);
-        views.origins.members_without_key(logs, self.replica.trust().charter())
+        let keys = earlier.iter().flatten().filter_map(|entry| entry.key).chain(key);
+        views.origins.members_without_key(keys, self.replica.trust().charter())
     }
 }

@@ -64,7 +64,7 @@ impl NodeCore {
         self.replica.handle(now, input, effects);
         if must_abandon_log {
             self.backlog.must_abandon_log = false;
-            tracing::error!("this node's own logs are corrupt; continuing in new logs");
+            tracing::error!("this node's own log is corrupt; continuing in a new log");
             self.replica.abandon_own_logs(IncarnationReason::Corrupt, effects);
         }
     }

@@ -159,8 +159,8 @@ impl NodeDisk {
 impl NodeCore {
     /// Reserves sequence numbers in the fence for all changes that are waiting to be signed.
     pub(super) fn raise_fence(&mut self, now: Now) -> Result<(), ReadOnlyReason> {
-        // In the worst case every change becomes its own entry, in addition to the log's opening entry.
-        let seq = Seq(self.replica.next_seq().0 + self.replica.unsigned_count() as u64 + 2);
+        // In the worst case every change becomes an entry with its own key announcement, after the log's opening entry.
+        let seq = Seq(self.replica.next_seq().0 + 2 * self.replica.unsigned_count() as u64 + 2);
         self.disk.raise_fence(self.replica.incarnation(), seq, now.wall)
     }
 

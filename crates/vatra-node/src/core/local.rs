@@ -6,7 +6,7 @@ use thiserror::Error;
 use vatra_model::audience::check_addressable;
 use vatra_model::change::{Create, Edit, SERIAL, Source, TLP, Value, record_id};
 use vatra_model::draft::{AlertPatch, ContactPatch, DraftError, ResponseDraft, StoredPart};
-use vatra_model::limits::{AUDIENCES_MAX, CHANGE_BYTES_MAX};
+use vatra_model::limits::CHANGE_BYTES_MAX;
 use vatra_model::schema::enums::{AlertStatus, Tlp};
 use vatra_model::view::{AlertView, View};
 use vatra_model::{Change, Class, LogId, MemberCode, Op, Position, RecordId, SectionId, Seq, WallMs};
@@ -182,12 +182,6 @@ pub enum LocalError {
     /// This node does not have the sealing key that the charter lists for its member.
     #[error("this node does not have its member's current sealing key, so it cannot publish to a restricted audience")]
     NoSealingKey,
-    /// This node has reached its limit of sealed logs. Each audience needs its own log.
-    #[error(
-        "this node's key has reached its limit of sealed logs: it has {AUDIENCES_MAX} audiences or too many \
-             exercises, or their keys were rotated too often"
-    )]
-    TooManyAudiences,
     /// The operation would restrict the TLP label of a record that is not sealed.
     #[error("this record is readable by the whole federation, so its tlp cannot be stricter than green")]
     NotSealed,

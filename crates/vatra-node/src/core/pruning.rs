@@ -28,9 +28,9 @@ const FIRST_SCAN_DELAY_MS: u64 = 120_000;
 const STEP_CHANGES: usize = 32;
 /// Number of stream rows that one step examines.
 const STEP_ROWS: usize = 2_048;
-/// Maximum number of fully pruned logs that this node keeps open. Above this, it starts a new incarnation so that they
-/// can be closed.
-const IDLE_LOGS_MAX: usize = 4;
+/// Maximum number of key announcements in this node's log that are older than the retention period. Above this, it
+/// starts a new incarnation, because announcements are removed only with their whole log.
+const OLD_KEYS_MAX: usize = 4;
 
 #[derive(Default)]
 pub(super) struct Pruning {
@@ -71,6 +71,8 @@ struct PruneScan {
     /// Logs that remain to be scanned, each with the sequence number and index of its next change.
     remaining: Vec<(LogId, u64, u16)>,
     pruned: Pruned,
+    /// The key announcements that are older than the retention period, by log.
+    old_keys: BTreeMap<LogId, Vec<Seq>>,
     selected: BTreeSet<RecordId>,
     /// Stream position up to which no selected record has changed. A record that changes later may be active again.
     verified_to: Position,
@@ -165,6 +167,7 @@ impl NodeCore {
             remaining: logs.keys().map(|log| (*log, 1, 0)).collect(),
             logs,
             pruned: self.replica.removals().for_member(member).pruned.clone(),
+            old_keys: BTreeMap::new(),
             selected: BTreeSet::new(),
             verified_to: Position(self.disk.next_position().0 - 1),
         }
@@ -178,19 +181,20 @@ impl NodeCore {
         for old in &known.checkpoints {
             scan.views.valid_entry(snapshot, old).into_iter().for_each(|entry| scan.add(&entry, old.index));
         }
-        let mut idle = 0;
+        let mut with_keys = scan.pruned.clone();
         for (log, own) in &scan.logs {
-            let Some(last) = own.height.checked_sub(1).filter(|last| scan.pruned.has_changes(*log, 1, *last)) else {
+            for seq in scan.old_keys.get(log).into_iter().flatten() {
+                with_keys.add_entries(*log, seq.0, seq.0);
+            }
+            let Some(last) = own.height.checked_sub(1).filter(|last| with_keys.has_changes(*log, 1, *last)) else {
                 continue;
             };
-            idle += usize::from(self.replica.is_own(log));
             if own.may_close && !scan.behind.contains(&self.me.member) && self.replica.head(log).height == own.height {
-                scan.pruned.add_change(*log, Seq(0), 0, 1);
-                [0, last].into_iter().for_each(|seq| scan.pruned.add_header(*log, Seq(seq)));
+                scan.pruned.add_entries(*log, 0, last);
                 has_changed = true;
             }
         }
-        if idle > IDLE_LOGS_MAX {
+        if scan.old_keys.get(&self.replica.own_log()).is_some_and(|keys| keys.len() > OLD_KEYS_MAX) {
             self.replica.abandon_own_logs(IncarnationReason::Pruned, &mut Vec::new());
         }
         if has_changed {
@@ -240,6 +244,10 @@ impl PruneScan {
         if entry.entry.header.hlc.wall() >= self.cutoff {
             return;
         }
+        if entry.entry.header.is_announcement() {
+            self.old_keys.entry(log).or_default().push(Seq(seq));
+            return self.remaining.push((log, seq + 1, 0));
+        }
         let group = self.prune_group(snapshot, &entry, index).unwrap_or_default();
         // Once half of the range limit is used, only prune changes that extend an existing range.
         let has_capacity = self.pruned.ranges().len() < RANGES_MAX / 2 || self.pruned.has_entry(log, seq - 1);
@@ -285,7 +293,7 @@ impl PruneScan {
             return Ok(group);
         }
         // A sealed record may only appear to be gone if this node lacks one of its member's keys.
-        let can_decrypt = !entry.origin.is_sealed() || self.has_all_keys;
+        let can_decrypt = !entry.is_sealed() || self.has_all_keys;
         let sees_all = can_decrypt && self.behind.is_empty();
         let is_gone = |record| has_position(snapshot, record).map(|has| !has && sees_all);
         let record = match entry.change(index)? {

@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use vatra_model::charter::Charter;
 use vatra_model::draft::DraftError;
-use vatra_model::limits::AUDIENCES_MAX;
 use vatra_model::{Audience, Change, MemberCode};
 use vatra_projection::ProjectionError;
 use vatra_seal::{Readers, SealingKeys};
@@ -13,12 +12,15 @@ use vatra_seal::{Readers, SealingKeys};
 use super::NodeCore;
 use super::local::LocalError;
 
+/// Number of audiences at which the cache of recipient keys is cleared.
+const CACHED_AUDIENCES_MAX: usize = 1024;
+
 /// The keys and settings with which a node seals and decrypts entries.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct SealingConfig {
     /// The member's sealing keys. Empty on a relay-only node.
     pub keys: SealingKeys,
-    /// Members for which no log key is wrapped, because their sealing key may be compromised.
+    /// Members for which no content key is wrapped, because their sealing key may be compromised.
     pub hold: Vec<MemberCode>,
 }
 
@@ -38,7 +40,7 @@ impl ReadersCache {
         if let Some((_, readers)) = self.cache.get(audience).filter(|(cached_keys, _)| *cached_keys == keys) {
             return readers.clone();
         }
-        if self.cache.len() > AUDIENCES_MAX {
+        if self.cache.len() >= CACHED_AUDIENCES_MAX {
             self.cache.clear();
         }
         let readers = Arc::new(Readers::from_charter(audience, charter, &self.hold));
@@ -58,9 +60,6 @@ impl NodeCore {
         if has_reopened {
             // Apply the revocations that took effect while the key was unavailable.
             self.projector.apply_charter(self.replica.trust().charter(), &self.projector.views.reader.snapshot()?)?;
-        }
-        for (_, origin) in self.projector.views.origins.sealed() {
-            origin.key().into_iter().for_each(|log| self.replica.resume_sealed(log.clone()));
         }
         Ok(has_reopened)
     }
@@ -88,13 +87,6 @@ impl NodeCore {
                 problem,
                 "contact them by telephone, or choose other members",
             )));
-        }
-        let exceeds_limit = readers.audience().exercise().is_none()
-            && !self.replica.writes_to(readers.audience())
-            && self.replica.own_audiences().iter().filter(|audience| audience.exercise().is_none()).count()
-                >= AUDIENCES_MAX;
-        if exceeds_limit || !self.replica.has_log_quota_for(readers, (self.me.member, self.me.key)) {
-            return Err(LocalError::TooManyAudiences);
         }
         Ok(())
     }

@@ -169,14 +169,13 @@ impl Metrics {
 }
 
 /// Every value that [`reject_reason`] can return.
-const REJECT_REASONS: [&str; 12] = [
+const REJECT_REASONS: [&str; 11] = [
     "version",
     "other_federation",
     "not_admitted",
     "malformed",
     "undescribed_log",
     "bad_entry",
-    "foreign_log",
     "not_entitled",
     "fork_proof",
     "full",
@@ -193,7 +192,6 @@ pub(crate) fn reject_reason(reject: &Reject) -> &'static str {
         Reject::Malformed { .. } => "malformed",
         Reject::UndescribedLog(_) => "undescribed_log",
         Reject::Entry { .. } => "bad_entry",
-        Reject::ForeignLog(_) => "foreign_log",
         Reject::NotEntitled { .. } => "not_entitled",
         Reject::Fork { .. } => "fork_proof",
         Reject::Full { .. } => "full",

@@ -7,7 +7,7 @@ use vatra_api::IssueSeverity::{Critical, Note, Warning};
 use vatra_api::{Finding, ForkStatus, MemberStatus, NodeStatus, QuarantineStatus, Reachability};
 use vatra_model::certificate::NodeCertificate;
 use vatra_model::limits::CLOCK_SKEW_FLAG_MS;
-use vatra_model::{AudienceId, LogId, MemberCode};
+use vatra_model::{LogId, MemberCode};
 use vatra_projection::incarnations::REVEALED;
 
 use super::{Facts, FindingExt, Findings, IncarnationInfo, RevokedEntries, finding};
@@ -233,9 +233,7 @@ fn check_forks(facts: &Facts, findings: &mut Findings) {
 /// Returns the incarnation that followed the one containing this node's forked log, or the latest incarnation if there
 /// is no such record.
 fn incarnation_after_fork<'f>(facts: &'f Facts, fork: &ForkStatus) -> Option<&'f IncarnationInfo> {
-    let log = |incarnation: &IncarnationInfo| {
-        LogId::derive(fork.member, &fork.node, incarnation.number, &AudienceId::FEDERATION)
-    };
+    let log = |incarnation: &IncarnationInfo| LogId::derive(fork.member, &fork.node, incarnation.number);
     let after = facts
         .incarnations
         .iter()

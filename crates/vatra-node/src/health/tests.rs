@@ -3,7 +3,7 @@ use std::path::PathBuf;
 use vatra_api::{CutStatus, ForkStatus, MemberStatus, NodeStatus, QuarantineStatus, Reachability, ReplicationLag};
 use vatra_model::certificate::NodeCertificate;
 use vatra_model::charter::AdmitError;
-use vatra_model::{AudienceId, Incarnation, LogId, MemberCode, NodeKey, RecordId, Seq};
+use vatra_model::{Incarnation, LogId, MemberCode, NodeKey, RecordId, Seq};
 use vatra_store::ReadOnlyReason;
 
 use super::*;
@@ -439,7 +439,7 @@ fn fork_severity_depends_on_owner_and_age() {
 fn own_fork_is_dated_by_incarnation_that_it_caused() {
     let since = |reason: &str| {
         let mut facts = healthy();
-        let log = LogId::derive(code("UA"), &ME, Incarnation(7), &AudienceId::FEDERATION);
+        let log = LogId::derive(code("UA"), &ME, Incarnation(7));
         facts.forks = vec![ForkStatus { log, member: code("UA"), ..fork(ME, true) }];
         facts.incarnations.extend([incarnation(5_000, reason), incarnation(1_000, "the store was restored")]);
         let findings = diagnose(&facts).findings;

@@ -48,7 +48,7 @@ pub fn fsck(config: &NodeConfig, progress: impl FnMut(u64, u64)) -> anyhow::Resu
     let snapshot = reader.snapshot()?;
     // `verify` reports unreadable log rows below.
     let origins = Arc::new(Origins::load(&snapshot).unwrap_or_default());
-    origins.reopen(&snapshot, &config.sealing.keys)?;
+    origins.keys.unlock(&reader, &config.sealing.keys);
     origins.apply_charter(&charter);
     let mut inspector = NodeInspector {
         origins: origins.clone(),
@@ -162,7 +162,7 @@ impl<P: FnMut(u64, u64)> Inspector for NodeInspector<P> {
             .admit_in_term(&signed, row.descriptor.incarnation.term())
             .map_err(|error| format!("origin of the log was never admitted: {error}"))?;
         let certificate = signed.certificate();
-        if certificate.described_log(&row.descriptor) != log {
+        if certificate.log(row.descriptor.incarnation) != log {
             return Err("descriptor belongs to another log".into());
         }
         let public = Public::new(&certificate.key.0).map_err(|error| error.to_string())?;
@@ -220,7 +220,7 @@ impl<P: FnMut(u64, u64)> Inspector for NodeInspector<P> {
         let slot =
             entry.changes.get(usize::from(row.change_index)).ok_or("change index is out of range for the entry")?;
         let Some(bytes) = slot.bytes().filter(|_| !row.is_notice()) else { return Ok(()) };
-        let opened = match self.origins.key_of(&row.log) {
+        let opened = match row.key.and_then(|id| self.origins.keys.get(id)) {
             Some(key) => Some(key.open(&mut self.packer, bytes).map_err(|error| error.to_string())?),
             // Without the key, only the entry's hash and signature can be verified.
             None if is_masked(row) => return Ok(()),

@@ -42,7 +42,7 @@ pub fn stored_heads(config: &NodeConfig) -> anyhow::Result<Option<Vec<StoredHead
     for stored in restore_logs(&store.reader())?.logs {
         let (descriptor, head) = (&stored.row.descriptor, stored.row.head);
         let certificate = SignedCertificate::decode(&descriptor.certificate).context("corrupt log descriptor")?;
-        let (member, log) = (certificate.certificate().member, certificate.certificate().described_log(descriptor));
+        let (member, log) = (certificate.certificate().member, certificate.certificate().log(descriptor.incarnation));
         let next_kept = |seq| ledger.for_member(member).pruned.next_kept(log, seq);
         let last = last_before_gap(head.height, stored.ahead.iter().chain(&stored.strays), next_kept);
         let last = last.or(head.height.checked_sub(1).map(|seq| (Seq(seq), head.head)));

@@ -73,5 +73,5 @@ fn last_entry(config: &NodeConfig, log: &RestoredLog) -> Option<(LogId, Seq, Ent
     let contiguous = log.row.head.height.checked_sub(1).map(|seq| (seq, log.row.head.head));
     let others = log.ahead.iter().chain(&log.strays).map(|row| (row.seq, row.hash));
     let (seq, hash) = contiguous.into_iter().chain(others).max_by_key(|(seq, _)| *seq).filter(|_| is_own)?;
-    Some((writer.described_log(descriptor), Seq(seq), hash))
+    Some((writer.log(descriptor.incarnation), Seq(seq), hash))
 }

@@ -53,7 +53,7 @@ pub fn inspect(config: &NodeConfig) -> anyhow::Result<StoppedStore> {
     let current = newest_charter(&reader, &config.charter)?;
     let logs = stored.logs.iter().filter_map(|log| {
         let (origin, descriptor) = (certificate(&log.row.descriptor.certificate)?, log.row.descriptor.clone());
-        let id = origin.described_log(&descriptor);
+        let id = origin.log(descriptor.incarnation);
         Some((id, descriptor))
     });
     Ok(StoppedStore {
@@ -109,7 +109,7 @@ fn forks(logs: &[RestoredLog]) -> Vec<ForkStatus> {
     let unforked_nodes: BTreeSet<(MemberCode, NodeKey)> = unforked.map(|node| (node.member, node.key)).collect();
     let fork = |log: &RestoredLog| {
         let (origin, descriptor) = (origin(log)?, &log.row.descriptor);
-        let id = origin.described_log(descriptor);
+        let id = origin.log(descriptor.incarnation);
         let seq = log.fork.as_ref()?.fork_point(id).ok()?;
         let (strays, settled) = (log.strays.len() as u64, unforked_nodes.contains(&(origin.member, origin.key)));
         Some(ForkStatus { log: id, node: origin.key, name: origin.node, member: origin.member, seq, strays, settled })

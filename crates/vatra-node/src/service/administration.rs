@@ -97,7 +97,8 @@ impl Administration for NodeService {
         let EraseStatements { last_seqs, first, pending_members } = statements.ok_or_else(|| {
             ServiceError::new(ServiceErrorKind::NotFound, format!("no erasure of {id} was found on this node"))
         })?;
-        let reach = self.reach_of_entries(id, last_seqs).await?.members.into_iter();
+        let reach =
+            self.reach_of_entries(id, last_seqs.into_iter().collect(), BTreeSet::new()).await?.members.into_iter();
         let members = Vec::from_iter(
             reach.map(|reach| erasure_receipt(reach.member, reach.delivery, pending_members.contains(&reach.member))),
         );

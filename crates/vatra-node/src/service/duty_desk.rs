@@ -174,8 +174,8 @@ impl MemberFrontiers {
         responses: &BTreeMap<MemberCode, ResponseStatus>,
         entries: &[SourceEntry],
     ) -> BTreeMap<MemberCode, MemberProgress> {
-        let logs = entries.iter().map(|entry| &entry.log).filter(|_| audience.is_some());
-        let without_key = self.origins.members_without_key(logs, self.trust.charter());
+        let keys = entries.iter().filter_map(|entry| entry.key);
+        let without_key = self.origins.members_without_key(keys, self.trust.charter());
         let mark = |(member, nodes): &(MemberCode, Vec<BTreeMap<LogId, u64>>)| {
             let response = responses.get(member);
             // A member always has its own entries, even if it has not reported so or has no nodes left.

@@ -126,8 +126,7 @@ impl NodeService {
             return Ok(());
         }
         let audiences = cache.audiences.get_or_insert_with(|| {
-            let own = shared.views.origins.sealed().into_iter().filter(|(_, origin)| origin.member == member);
-            let audiences = own.filter_map(|(_, origin)| Some(origin.key()?.readers().audience().clone()));
+            let audiences = shared.views.origins.keys.own_audiences().into_iter();
             audiences.filter(|audience| audience.exercise().is_none()).collect()
         });
         let listing = shared.listing.read().unwrap_or_else(PoisonError::into_inner);

@@ -1,9 +1,9 @@
 //! Reach (delivery state) of a record: which members and nodes have received it, and which cannot read it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use vatra_api::{Delivery, MemberReach, NodeReach, NodeStatus, Reach, Reachability, ServiceError, ServiceErrorKind};
-use vatra_model::{LogId, NodeKey, RecordId, Seq};
+use vatra_model::{KeyId, LogId, NodeKey, RecordId, Seq};
 use vatra_projection::views::SourceEntry;
 use vatra_replica::Reach as LogReach;
 
@@ -12,31 +12,38 @@ use super::{NodeService, shutdown_error};
 impl NodeService {
     /// Returns which members have all of a record's entries that this node has, excluding responses.
     pub(super) async fn reach_of(&self, record: RecordId) -> Result<Reach, ServiceError> {
-        let last_seqs = self.last_entries_of(record).await?;
-        if last_seqs.is_empty() {
+        let (entries, keys) = self.entries_of(record).await?;
+        if entries.is_empty() {
             return Err(ServiceError::new(
                 ServiceErrorKind::NotFound,
                 format!("record {record} was not found on this node"),
             ));
         }
-        self.reach_of_entries(record, last_seqs).await
+        self.reach_of_entries(record, entries, keys).await
     }
 
-    /// Returns which members have each log up to the given sequence number.
+    /// Returns which members have all of `entries`, and which of them can unwrap all of `keys`.
     pub(super) async fn reach_of_entries(
         &self,
         record: RecordId,
-        last_seqs: BTreeMap<LogId, Seq>,
+        entries: BTreeSet<(LogId, Seq)>,
+        keys: BTreeSet<KeyId>,
     ) -> Result<Reach, ServiceError> {
         let origins = &self.inner.shared.views.origins;
-        let key = last_seqs.keys().find_map(|log| origins.key_of(log));
-        let without_key = origins.members_without_key(last_seqs.keys(), self.trust().charter());
-        let mut logs = Vec::with_capacity(last_seqs.len());
-        for (log, seq) in last_seqs {
-            let response =
-                self.inner.shared.query(move |core, _| core.replica().reach(&log, seq)).ok_or_else(shutdown_error)?;
-            logs.push((seq, response.await.map_err(|_| shutdown_error())?));
-        }
+        let key = keys.iter().find_map(|id| origins.keys.get(*id));
+        let without_key = origins.members_without_key(keys, self.trust().charter());
+        let response = self.inner.shared.query(move |core, _| {
+            // Start with the last entry of each log. A node that has it beyond a gap may lack an earlier one.
+            let mut logs: BTreeMap<LogId, (Seq, LogReach)> = BTreeMap::new();
+            for (log, seq) in entries.into_iter().rev() {
+                let (_, all) = logs.entry(log).or_insert_with(|| (seq, core.replica().reach(&log, seq)));
+                if all.holders.iter().any(|node| all.heights.get(node).is_none_or(|height| *height <= seq.0)) {
+                    all.holders = &all.holders & &core.replica().reach(&log, seq).holders;
+                }
+            }
+            Vec::from_iter(logs.into_values())
+        });
+        let logs = response.ok_or_else(shutdown_error)?.await.map_err(|_| shutdown_error())?;
         let (replica, _) = self.replica_status().await?;
         let trust = self.trust();
         let mut nodes = self.node_statuses(&replica, &trust);
@@ -61,22 +68,24 @@ impl NodeService {
         Ok(Reach { id: record, members })
     }
 
-    /// Returns the logs that contain a record or its parts, each with the sequence number of the last such entry.
-    async fn last_entries_of(&self, record: RecordId) -> Result<BTreeMap<LogId, Seq>, ServiceError> {
+    /// Returns the entries that a node needs to show a record and its parts, and the keys that they are sealed with.
+    async fn entries_of(&self, record: RecordId) -> Result<(BTreeSet<(LogId, Seq)>, BTreeSet<KeyId>), ServiceError> {
         self.read(move |inner| {
             let snapshot = inner.shared.views.reader.snapshot()?;
             if !inner.shared.views.is_visible(&snapshot, record)? {
-                return Ok(BTreeMap::new());
+                return Ok(Default::default());
             }
             let whole = inner.shared.views.with_parts(&snapshot, record)?;
-            let mut highest: BTreeMap<LogId, Seq> = BTreeMap::new();
+            let (mut entries, mut keys) = (BTreeSet::new(), BTreeSet::new());
             for record in whole.records() {
-                for SourceEntry { log, seq, .. } in inner.shared.views.source_entries(&snapshot, record)? {
-                    let last = highest.entry(log).or_insert(seq);
-                    *last = (*last).max(seq);
+                for SourceEntry { log, seq, key, .. } in inner.shared.views.source_entries(&snapshot, record)? {
+                    entries.insert((log, seq));
+                    keys.extend(key);
                 }
             }
-            Ok(highest)
+            let announced = keys.iter().filter_map(|id| inner.shared.views.origins.keys.get(*id));
+            entries.extend(announced.map(|key| (key.log(), key.reference().announced)));
+            Ok((entries, keys))
         })
         .await
     }
@@ -109,8 +118,6 @@ fn delivery(node: &NodeStatus, logs: &[(Seq, LogReach)]) -> NodeReach {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-
     use vatra_model::WallMs;
 
     use super::*;

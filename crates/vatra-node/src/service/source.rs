@@ -1,18 +1,17 @@
 //! The event source for subscriptions: recent events come from memory, and older ones from the store.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock};
 
 use tokio::sync::watch;
 use vatra_model::schema::enums::AlertStatus;
 use vatra_model::view::{ItemTag, Summary};
-use vatra_model::{Class, LogId, Position, RecordId};
+use vatra_model::{Class, Position, RecordId};
 use vatra_projection::listing::{ListRow, Listing};
 use vatra_projection::views::Views;
 use vatra_store::ReadError;
 use vatra_store::engine::EngineError;
-use vatra_stream::{EventBatch, EventSource, EventType, NodeChangeCounts, StoreId, StoredEvent};
+use vatra_stream::{CursorPart, EventBatch, EventSource, EventType, KeyTag, NodeChangeCounts, StoreId, StoredEvent};
 
 use crate::core::origin_quarantine::OriginFilter;
 use crate::service::recent::RecentEvents;
@@ -183,7 +182,7 @@ impl EventSource for NodeEvents {
 
     fn undelivered_ranges(
         &self,
-        heights: &BTreeMap<LogId, u64>,
+        frontier: &[CursorPart],
         to: Position,
     ) -> Result<Vec<(Position, Position)>, ReadError> {
         let snapshot = self.views.reader.snapshot()?;
@@ -192,7 +191,14 @@ impl EventSource for NodeEvents {
         while at < to {
             let page = snapshot.stream_after(at, PAGE_ROWS)?;
             for row in page.rows.iter().filter(|row| row.position <= to) {
-                let is_received = heights.get(&row.log).is_some_and(|height| row.seq.0 < *height);
+                let key = row.key.and_then(|id| self.views.origins.keys.get(id));
+                let was_readable = |part: &CursorPart| {
+                    let Some((key, tags)) = key.as_ref().zip(part.keys.as_ref()) else { return true };
+                    key.readers().keys().any(|public| tags.contains(&KeyTag::of(public)))
+                };
+                let has_entry =
+                    |part: &&CursorPart| part.heights.get(&row.log).is_some_and(|height| row.seq.0 < *height);
+                let is_received = frontier.iter().filter(has_entry).any(was_readable);
                 missed.add(row.position, is_received, row.is_notice());
             }
             let Some(last) = page.last else { break };

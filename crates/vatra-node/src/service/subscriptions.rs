@@ -10,7 +10,7 @@ use vatra_api::{
 use vatra_model::{Position, WallMs};
 use vatra_sinks::Report;
 use vatra_site::{Command, Outcome, SETTINGS_BYTES_MAX, SUBSCRIPTIONS_MAX, StreamPosition, Subscription, Version};
-use vatra_stream::{Cursor, Start};
+use vatra_stream::{Cursor, KeyTag, Start};
 
 use super::site::outcome_error;
 use super::{NodeService, shutdown_error, store_read_error};
@@ -273,9 +273,10 @@ impl NodeService {
 
     /// Returns the position at which a new subscription starts.
     async fn initial_place(&self, from_start: bool) -> Result<StreamPosition, ServiceError> {
-        let point = if from_start { StreamPoint::default() } else { self.current_point().await? };
-        let can_decrypt = self.sink_authority().current_key().is_some();
-        Ok(self.progress_at(&if can_decrypt { point } else { point.including_closed() }))
+        let mut point = if from_start { StreamPoint::default() } else { self.current_point().await? };
+        // Cover the keys that this node lacks too, so that another node does not deliver their old events.
+        point.keys.extend(self.trust().charter().sealing_keys(self.inner.member).map(|key| KeyTag::of(&key)));
+        Ok(self.progress_at(&point))
     }
 
     /// Creates the subscription that a client asks for by following an unknown name.
@@ -360,7 +361,7 @@ impl NodeService {
         report: String,
     ) -> Result<(), ServiceError> {
         let mut point = self.current_point().await?;
-        point.keep_closed_from(self.find_subscription(name)?.place.portable.as_deref());
+        point.carry_over(self.find_subscription(name)?.place.portable.as_deref());
         let place = StreamPosition {
             cursor: Cursor { store: self.inner.store_id, position }.to_string(),
             portable: self.inner.cursors.advance(name, position, point),

@@ -5,43 +5,44 @@
 //! acknowledgement, the node records its current position and heights. It publishes those heights with the first later
 //! acknowledgement that reaches that position.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, PoisonError};
 
 use vatra_model::{LogId, Position};
 use vatra_site::{CURSOR_BYTES_MAX, SUBSCRIPTIONS_MAX};
-use vatra_stream::ResumePoint;
+use vatra_stream::{CURSOR_PARTS_MAX, CursorPart, KeyTag, ResumePoint};
 
 /// A stream position and the log heights that this node had when its stream ended there.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct StreamPoint {
     pub(crate) position: Position,
     pub(crate) heights: BTreeMap<LogId, u64>,
-    /// The heights of the sealed logs that this node has not decrypted. Its stream has none of their events.
-    pub(crate) closed: BTreeMap<LogId, u64>,
+    /// The sealing keys for which the stream has all events of those entries.
+    pub(crate) keys: BTreeSet<KeyTag>,
+    /// The subscription's progress for other sealing keys, which this node cannot advance.
+    pub(crate) carried: Vec<CursorPart>,
 }
 
 impl StreamPoint {
-    /// Takes the heights of the closed logs from an `earlier` portable cursor of the same subscription. Their events
-    /// then wait for a node that can decrypt them, and are neither skipped nor repeated.
-    pub(crate) fn keep_closed_from(&mut self, earlier: Option<&str>) {
-        if let Some(Ok(ResumePoint::Portable(earlier))) = earlier.map(str::parse) {
-            self.heights.extend(earlier.into_iter().filter(|(log, _)| self.closed.contains_key(log)));
-        }
+    /// Takes the progress for other sealing keys from an `earlier` portable cursor of the same subscription. Their
+    /// events then wait for a node that can decrypt them, and are neither skipped nor repeated.
+    pub(crate) fn carry_over(&mut self, earlier: Option<&str>) {
+        let Some(Ok(ResumePoint::Portable(parts))) = earlier.map(str::parse) else { return };
+        let remainder = |part: CursorPart| {
+            let keys = &part.keys? - &self.keys;
+            (!keys.is_empty()).then_some(CursorPart { heights: part.heights, keys: Some(keys) })
+        };
+        self.carried = parts.into_iter().filter_map(remainder).take(CURSOR_PARTS_MAX - 1).collect();
     }
 
-    /// Returns a point that also covers the closed logs, if its cursor fits. A new subscription that starts there
-    /// receives no old sealed events on another node.
-    pub(crate) fn including_closed(self) -> StreamPoint {
-        let mut all = self.clone();
-        all.heights.extend(&self.closed);
-        if all.portable().is_some() { all } else { self }
-    }
-
-    /// Encodes the heights as a portable cursor. Returns `None` if there are too many logs to fit.
+    /// Encodes the point as a portable cursor. Returns `None` if there are too many logs to fit.
+    ///
+    /// Carried parts that do not fit are omitted, so their events may be repeated.
     pub(crate) fn portable(&self) -> Option<String> {
-        let text = ResumePoint::Portable(self.heights.clone()).to_string();
-        (text.len() <= CURSOR_BYTES_MAX).then_some(text)
+        let own = CursorPart { heights: self.heights.clone(), keys: Some(self.keys.clone()) };
+        let parts = [&[own], &self.carried[..]].concat();
+        let mut texts = (1..=parts.len()).rev().map(|count| ResumePoint::Portable(parts[..count].to_vec()).to_string());
+        texts.find(|text| text.len() <= CURSOR_BYTES_MAX)
     }
 }
 
@@ -74,12 +75,34 @@ mod tests {
     use super::*;
 
     #[test]
+    fn progress_for_missing_sealing_keys_is_carried_over() {
+        let tags = |keys: &[u8]| BTreeSet::from_iter(keys.iter().map(|key| KeyTag::of(&[*key; 32])));
+        let part = |height, keys: &[u8]| CursorPart {
+            heights: BTreeMap::from([(LogId([1; 16]), height)]),
+            keys: Some(tags(keys)),
+        };
+        let mut cursor: Option<String> = None;
+        for (height, keys, expected) in [
+            (3, &[1, 2][..], vec![part(3, &[1, 2])]),
+            (5, &[2], vec![part(5, &[2]), part(3, &[1])]),
+            (7, &[], vec![part(7, &[]), part(5, &[2]), part(3, &[1])]),
+            (9, &[1, 2], vec![part(9, &[1, 2])]),
+        ] {
+            let mut point =
+                StreamPoint { heights: part(height, keys).heights, keys: tags(keys), ..StreamPoint::default() };
+            point.carry_over(cursor.as_deref());
+            cursor = point.portable();
+            assert_eq!(cursor, Some(ResumePoint::Portable(expected).to_string()));
+        }
+    }
+
+    #[test]
     fn portable_cursor_is_returned_once_point_is_reached() {
         let cursors = PortableCursors::default();
         let point = |position: u64, height: u64| StreamPoint {
             position: Position(position),
             heights: BTreeMap::from([(LogId([1; 16]), height)]),
-            closed: BTreeMap::new(),
+            ..StreamPoint::default()
         };
         let portable = |height| point(0, height).portable();
         assert_eq!(

@@ -21,7 +21,7 @@ impl Projector {
         }
         let Ok(change) = decoded.change(index) else {
             // The entry is still stored and relayed. Every node that decodes the change quarantines it.
-            let reason = if decoded.origin.is_sealed() { Reason::Unreadable } else { Reason::Malformed };
+            let reason = if decoded.is_sealed() { Reason::Unreadable } else { Reason::Malformed };
             round.quarantine(&decoded, index, reason);
             return Ok(());
         };

@@ -21,13 +21,11 @@ use vatra_stream::EventType;
 use super::record_state::RecordState;
 use super::retraction::retraction_of;
 use super::round::{Round, decrement_count, increment_count, record_of};
-use super::sealed_logs::closed_key;
 use super::{ProjectedChunk, Projector};
 use crate::entry_codec::pack_entry;
 use crate::error::{Context, ProjectionError, Result};
 use crate::expiry::{self, Expiry};
 use crate::pending::{self, PENDING_READ_MAX, PendingChange, section_of};
-use crate::sealed::wrap_key;
 use crate::views::{DecodedEntry, FLAG_EDITED, all_positions, event_kind, event_type, has_position, tombstone_json};
 
 /// Maximum number of records or entries per commit. A step takes a few milliseconds, during which an urgent alert may
@@ -119,6 +117,9 @@ impl Projector {
             self.removal_work.erasure.remove(&done);
             self.removal_work.erasure.extend(next);
             self.views.clear_entry_cache();
+            if !projected.commit.deleted.logs.is_empty() {
+                self.views.origins.keys.clear_cache();
+            }
             self.heights.retain(|log, _| !projected.commit.deleted.logs.contains(log));
         }
     }
@@ -165,8 +166,7 @@ impl Projector {
             else {
                 let kept = dropped.pruned.next_kept(log, 0);
                 if kept > 0 && next_stored(work, kept)?.is_none() && !self.views.origins.forks().contains_key(&log) {
-                    work.round.out.commit.deleted.logs.push(log);
-                    work.round.out.commit.index.push((wrap_key(log), None));
+                    return Ok((!self.delete_log(&mut work.round, log)?).then_some(from));
                 }
                 return Ok(None);
             };
@@ -176,6 +176,20 @@ impl Projector {
             from = seq.0.saturating_add(1);
         }
         Ok(Some(from))
+    }
+
+    /// Deletes some key announcements of a fully pruned log, or the log itself. Returns whether it deleted the log.
+    fn delete_log(&self, round: &mut Round<'_>, log: LogId) -> Result<bool> {
+        let page = round.snapshot.entries(log, Seq(0), Seq(u64::MAX), PageLimits::rows(STEP_ITEMS_MAX))?;
+        for row in &page.rows {
+            if let Ok(entry) = self.views.entry(&round.snapshot, log, row.seq) {
+                self.delete_sealing_rows(round, &entry);
+            }
+            round.out.commit.deleted.entries.push((log, row.seq));
+        }
+        let is_done = !page.has_more || page.rows.is_empty();
+        round.out.commit.deleted.logs.extend(is_done.then_some(log));
+        Ok(is_done)
     }
 
     /// Drops the erased and pruned changes at `seq` in every branch of `log`.
@@ -189,7 +203,7 @@ impl Projector {
             self.views.origins.forks().get(&log).is_some_and(|fork_seq| seq.0.saturating_add(1) >= *fork_seq);
         let strays =
             if is_forked { work.round.snapshot.strays(log, PageLimits::rows(STRAYS_MAX))?.rows } else { Vec::new() };
-        let is_deleted = !is_forked && dropped.pruned.has_entry(log, seq.0);
+        let mut is_deleted = !is_forked && dropped.pruned.has_entry(log, seq.0);
         for stored in
             strays.iter().filter(|stray| stray.seq == seq).map(|stray| stray_log(log, stray.hash)).chain([log])
         {
@@ -199,6 +213,11 @@ impl Projector {
                 // The entry has not arrived or is corrupt. In the latter case, the sweep finds its rows.
                 Err(_) => continue,
             };
+            if decoded.entry.header.is_announcement() {
+                // Other entries may still need the key, whatever the statements say.
+                is_deleted = false;
+                continue;
+            }
             let (mut entry, mut garbage) = (decoded.entry.clone(), 0_u64);
             for (index, slot) in (0..).zip(&mut entry.changes).filter(|(_, slot)| slot.bytes().is_some()) {
                 let change = decoded.change_ref(index);
@@ -215,7 +234,9 @@ impl Projector {
                 garbage = if dropped.erased.contains_key(&change) { u64::MAX } else { garbage.saturating_add(1) };
             }
             work.garbage = work.garbage.saturating_add(garbage);
-            if garbage > 0 && !is_deleted {
+            if is_deleted {
+                self.delete_sealing_rows(&mut work.round, &decoded);
+            } else if garbage > 0 {
                 work.round.out.commit.entries.push(EntryRow {
                     log: stored,
                     seq,
@@ -225,7 +246,6 @@ impl Projector {
         }
         if is_deleted {
             work.round.out.commit.deleted.entries.push((log, seq));
-            work.round.out.commit.index.extend(origin.is_sealed().then(|| (closed_key(log, seq, log), None)));
         }
         Ok(true)
     }

@@ -22,6 +22,7 @@ use super::departures::DepartureScan;
 use super::parts::alert_of;
 use super::round::{EventPayload, Round, decrement_count, increment_count, record_of};
 use crate::error::Context;
+use crate::key_ring::KeyState;
 use crate::pending::{ChangeLocation, PendingChange, section_of};
 use crate::views::{AppliedRetraction, DecodedEntry, RETRACT_PREFIX, all_positions, event_type, tombstone_json};
 use crate::{ProjectionError, Result};
@@ -49,6 +50,8 @@ pub(super) struct LogScan {
     next_stray: Option<u32>,
     /// The lowest earlier end, if the entries between it and `end` may still be retracted.
     raised_from: Option<LogEnd>,
+    /// Whether an entry could not be decrypted because its sealing key was removed. The scan must then be repeated.
+    has_locked: bool,
 }
 
 /// The end of a log whose cut has lapsed.
@@ -57,13 +60,14 @@ const NO_END: LogEnd = LogEnd { last: Some((Seq(u64::MAX), EntryHash::ZERO)) };
 impl LogScan {
     /// Returns the scan that brings the views in line with `end`, given the `saved` progress of an earlier scan.
     fn of(end: LogEnd, saved: Option<LogScan>) -> LogScan {
-        if let Some(saved) = saved.filter(|saved| saved.end == end) {
+        if let Some(saved) = saved.filter(|saved| saved.end == end && !saved.has_locked) {
             return saved;
         }
-        let lowest = saved.map(|saved| saved.raised_from.filter(|_| saved.is_unfinished()).unwrap_or(saved.end));
+        let lowest = saved
+            .map(|saved| saved.raised_from.filter(|_| saved.is_unfinished() || saved.has_locked).unwrap_or(saved.end));
         let raised_from = lowest.filter(|lowest| lowest.is_raised_by(Some(end)));
         let first = raised_from.unwrap_or(end).last.map_or(0, |(last, _)| last.0);
-        LogScan { end, next: Some(first), next_stray: Some(0), raised_from }
+        LogScan { end, next: Some(first), next_stray: Some(0), raised_from, has_locked: false }
     }
 
     fn is_unfinished(&self) -> bool {
@@ -122,7 +126,7 @@ impl Projector {
     /// Fails if the store cannot be read.
     pub fn apply_charter(&mut self, charter: &Charter, snapshot: &Snapshot) -> Result<()> {
         self.views.origins.apply_charter(charter);
-        self.sealed_logs.current_keys =
+        self.unsealing.current_keys =
             charter.current().members.iter().filter_map(|member| charter.sealing_key(member.code)).collect();
         self.removal_work.departures = DepartureScan::of(charter, snapshot)?;
         let scanned = revoked_log_ends(snapshot)?.into_keys().chain(self.removal_work.retraction.scans.keys().copied());
@@ -188,9 +192,7 @@ impl Projector {
         }
         for _ in 0..SCAN_LOGS_MAX {
             let Some((log, scan)) = remaining.scans.pop_first() else { break };
-            // The scan of a sealed log stays unfinished in the store until its key is available.
-            let is_closed = self.views.origins.get(&log).is_some_and(|origin| origin.is_closed());
-            let (scan, affected) = if is_closed { (scan, BTreeSet::new()) } else { self.scan_log(round, log, scan)? };
+            let (scan, affected) = self.scan_log(round, log, scan)?;
             let is_idle = affected.is_empty() && scan.raised_from.is_none() && scan.next.is_none();
             if !affected.is_empty() {
                 remaining.retry_records();
@@ -209,7 +211,7 @@ impl Projector {
                 }
             }
             round.out.commit.index.push(([SCAN_PREFIX, &log.0].concat(), Some(codec::encode(&scan))));
-            if scan.is_unfinished() && !is_closed {
+            if scan.is_unfinished() {
                 remaining.scans.insert(log, scan);
             }
             if !is_idle {
@@ -251,28 +253,38 @@ impl Projector {
         }
         let mut affected = BTreeSet::new();
         for (stored, seq) in scanned {
-            self.scan_entry(round, scan, (stored, seq), &mut affected)?;
+            scan.has_locked |= self.scan_entry(round, scan, (stored, seq), &mut affected)?;
         }
         Ok((scan, affected))
     }
 
     /// Adds the records that an entry changes to `affected` if the entry is past the end of its log, or applies the
     /// entry if it has become valid again.
+    ///
+    /// Returns whether the entry's content key is locked, which prevents both.
     fn scan_entry(
         &mut self,
         round: &mut Round<'_>,
         scan: LogScan,
         (stored, seq): (LogId, Seq),
         affected: &mut BTreeSet<RecordId>,
-    ) -> Result<()> {
+    ) -> Result<bool> {
         let decoded = match self.views.entry(&round.snapshot, stored, seq) {
             Ok(decoded) => decoded,
             Err(error) if error.is_io() => return Err(error),
             Err(error) => {
                 tracing::error!(%stored, seq = seq.0, error = format!("{error:#}"), "unreadable entry past the end of a revoked log; its changes cannot be retracted");
-                return Ok(());
+                return Ok(false);
             }
         };
+        let header = &decoded.entry.header;
+        match header.key.map(|key| self.views.origins.keys.state_of(key.id)).transpose()? {
+            _ if header.is_announcement() => return Ok(false),
+            Some(KeyState::Locked) => return Ok(true),
+            // The entry has had no effect, and is applied when its key is unwrapped.
+            Some(KeyState::Unknown) => return Ok(false),
+            Some(KeyState::Open(_)) | None => {}
+        }
         if self.views.is_past_end(&decoded) {
             let changes = (0..decoded.entry.header.change_count).filter_map(|index| decoded.change(index).ok());
             affected.extend(changes.filter_map(|change| record_of(&change, &decoded)));
@@ -281,7 +293,7 @@ impl Projector {
             round.entries.push(decoded);
             self.project_changes(round, skip_reason)?;
         }
-        Ok(())
+        Ok(false)
     }
 
     /// Rebuilds `record` without the changes past the ends of their logs, and emits their retractions.

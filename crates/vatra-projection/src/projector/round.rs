@@ -13,7 +13,7 @@ use vatra_store::{Commit, ReadError, Snapshot, StreamRow};
 use vatra_stream::EventType;
 
 use super::record_state::RecordState;
-use super::sealed_logs::UnsealUpdate;
+use super::unsealing::UnsealUpdate;
 use super::{CHUNK_BYTES, CHUNK_CHANGES, ChangeAddress, ProjectedChunk, StoredChange};
 use crate::Result;
 use crate::expiry::Expiry;
@@ -221,6 +221,7 @@ impl<'b> Round<'b> {
             summary: summary.to_bytes(),
             received: self.now,
             before: payload.before.map(|before| before.to_bytes()),
+            key: header.key.map(|key| key.id),
         };
         if summary.record_kind != RecordKind::Part {
             let event = decoded.event(&row, payload.now, payload.view).expect("event kind should be known");
@@ -230,7 +231,9 @@ impl<'b> Round<'b> {
         self.out.commit.stream.push(row);
         if decoded.origin.node == self.me {
             let is_new = matches!(event_type, EventType::AlertCreated | EventType::ContactCreated);
-            self.out.positions.insert((decoded.stored, header.seq, index), StoredChange { record, position, is_new });
+            self.out
+                .positions
+                .insert((decoded.stored, header.seq, index), StoredChange { record, position, is_new, key: row.key });
         }
         position
     }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use vatra_model::{Head, Position, codec};
 use vatra_replica::LogRow;
-use vatra_seal::SealedLog;
+use vatra_seal::ContentKey;
 use vatra_store::MetaKey;
 
 use super::round::Round;
@@ -111,19 +111,18 @@ impl Projector {
         Ok(round.out)
     }
 
-    /// Returns the log key of the sealed change at `position`.
+    /// Returns the content key of the sealed change at `position`.
     ///
-    /// Returns `None` if a replaced sealing key can decrypt that log, because the record may contain newer changes.
-    fn key_at(&self, round: &Round<'_>, position: Position) -> Option<Arc<SealedLog>> {
+    /// Returns `None` if a replaced sealing key can unwrap that key, because the record may contain newer changes.
+    fn key_at(&self, round: &Round<'_>, position: Position) -> Option<Arc<ContentKey>> {
         let fresh = &round.out.commit.stream;
-        let stored = match fresh.binary_search_by_key(&position, |row| row.position) {
-            Ok(index) => fresh[index].log,
-            Err(_) => round.snapshot.stream_row(position).ok()??.log,
+        let id = match fresh.binary_search_by_key(&position, |row| row.position) {
+            Ok(index) => fresh[index].key,
+            Err(_) => round.snapshot.stream_row(position).ok()??.key,
         };
-        self.views.origins.key_of(&stored).filter(|log| {
-            let mut keys = log.readers().audience().members().iter().filter_map(|member| log.readers().key_of(*member));
-            keys.all(|key| self.sealed_logs.current_keys.contains(key))
-        })
+        let key = self.views.origins.keys.get(id?)?;
+        let is_current = key.readers().keys().all(|public| self.unsealing.current_keys.contains(public));
+        is_current.then_some(key)
     }
 }
 

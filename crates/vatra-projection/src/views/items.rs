@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use vatra_model::schema::enums::Assessment;
 use vatra_model::view::{ResponseView, Summary, View, with_field};
-use vatra_model::{Audience, LogId, MemberCode, Position, RecordId, Seq, WallMs};
+use vatra_model::{Audience, KeyId, LogId, MemberCode, Position, RecordId, Seq, WallMs};
 use vatra_store::Snapshot;
 use vatra_stream::EventType;
 
@@ -57,6 +57,8 @@ pub struct SourceEntry {
     pub log: LogId,
     /// The entry's sequence number.
     pub seq: Seq,
+    /// The key that the entry is sealed with, if any.
+    pub key: Option<KeyId>,
 }
 
 /// Cached items, each with the position of its record's latest change.
@@ -191,11 +193,16 @@ impl Views {
                 continue;
             }
             entries.push(match self.origins.get(&row.log) {
-                Some(origin) => SourceEntry { member: origin.member, log: row.log, seq: row.seq },
+                Some(origin) => SourceEntry { member: origin.member, log: row.log, seq: row.seq, key: row.key },
                 // A stray is stored under its own ID, so read its log ID from the header.
                 None => {
                     let decoded = self.entry(snapshot, row.log, row.seq)?;
-                    SourceEntry { member: decoded.origin.member, log: decoded.entry.header.log, seq: row.seq }
+                    SourceEntry {
+                        member: decoded.origin.member,
+                        log: decoded.entry.header.log,
+                        seq: row.seq,
+                        key: row.key,
+                    }
                 }
             });
         }

@@ -4,13 +4,14 @@
 //! to delay them. It is therefore trusted only once a peer of a different member confirms it, if such a peer is
 //! available.
 
-use vatra_model::wire::WantClasses;
-use vatra_model::{Class, LogId, MemberCode, NodeKey};
+use vatra_model::wire::{Want, WantClasses};
+use vatra_model::{Class, EntryHeader, LogId, MemberCode, NodeKey};
 
 use super::Fetcher;
 use super::planner::accepted_height;
 use super::ranges::{Ranges, without};
-use crate::peer::{OpenRequest, Peer};
+use crate::input::{Effect, Now};
+use crate::peer::{BUDGET_MAX, OpenRequest, Peer};
 
 /// Number of missing entries from which a gap always gets an urgent pass, however small the entries are.
 const URGENT_PASS_MIN: u64 = 32;
@@ -19,6 +20,9 @@ const URGENT_PASS_MIN: u64 = 32;
 const FRESH_ENTRIES: u64 = 16;
 /// Maximum number of empty responses kept for confirmation. On overflow, the oldest is trusted without it.
 const UNCONFIRMED_MAX: usize = 32;
+/// Number of in-flight urgent requests to a peer up to which a key announcement is requested separately. It exceeds the
+/// planner's limit by the two requests that a peer's queue has left.
+const ANNOUNCEMENT_WANTS_MAX: usize = 5;
 
 /// The ranges of a log whose urgent entries have been served, as far as the responding peers have them.
 #[derive(Clone, Debug, Default)]
@@ -90,6 +94,36 @@ impl UrgentCoverage {
 }
 
 impl Fetcher<'_> {
+    /// Requests the missing key announcement of an urgent entry from the peer that sent the entry.
+    ///
+    /// The flash pass would also fetch it, but only after all older flash entries of the gap.
+    pub(crate) fn request_announcement(
+        &mut self,
+        now: Now,
+        from: NodeKey,
+        entry: &EntryHeader,
+        effects: &mut Vec<Effect>,
+    ) {
+        let Some(key) = entry.key.filter(|_| entry.class.is_urgent()) else { return };
+        let (log, seq) = (entry.log, key.announced.0);
+        let (Some(state), Some(peer)) = (self.logs.get(&log), self.peers.get(&from)) else { return };
+        if !state.contains(entry.seq.0) || state.contains(seq) {
+            return;
+        }
+        let want = Want {
+            request: 0,
+            log,
+            from: seq,
+            to: seq.saturating_add(1),
+            classes: WantClasses::Urgent,
+            budget: BUDGET_MAX,
+        };
+        let urgent = || peer.requests.iter().map(|request| request.want).filter(|want| want.classes.is_urgent());
+        if urgent().count() < ANNOUNCEMENT_WANTS_MAX && urgent().all(|other| Want { request: 0, ..other } != want) {
+            self.peers.request(now, from, want, effects);
+        }
+    }
+
     /// Returns the newest range whose urgent entries should be requested from a peer: flash first, then priority.
     ///
     /// A range qualifies if it is large, if one response would not cover it, or if non-urgent requests are in flight.

@@ -232,7 +232,7 @@ impl Replica {
         // Verify signatures only if the proof would lower the end of the log.
         let signed = vatra_model::certificate::SignedCertificate::decode(&proof.log.certificate)
             .map_err(vatra_model::charter::AdmitError::Certificate)?;
-        let log = signed.certificate().described_log(&proof.log);
+        let log = signed.certificate().log(proof.log.incarnation);
         let fork_seq = proof.fork_point(log).map_err(|source| Reject::Fork { log, source })?;
         if self.logs.get(&log).is_some_and(|state| state.end() <= fork_seq) {
             return Ok(());

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use vatra_model::limits::{LINKS_MAX, LOGS_MAX, MEMBERS_MAX};
-use vatra_model::wire::{BEACON_ADDRESSES_MAX, Beacon, PULSE_HEIGHTS_MAX, Pulse, SignedBeacon, SignedPulse};
+use vatra_model::wire::{
+    BEACON_ADDRESSES_MAX, Beacon, PULSE_AHEAD_MAX, PULSE_HEIGHTS_MAX, Pulse, SignedBeacon, SignedPulse,
+};
 use vatra_model::{LogId, MemberCode, MonoMs, NodeKey};
 
 /// Maximum number of nodes per member whose beacons are kept. It suffices for five sites, and stops one member from
@@ -23,6 +25,8 @@ pub(crate) struct KnownBeacon {
     /// The latest pulse, if it is newer than the beacon.
     pub(crate) pulse: Option<(Pulse, SignedPulse)>,
     pub(crate) heights: BTreeMap<LogId, u64>,
+    /// The flash entries beyond gaps that the latest pulse of this incarnation listed.
+    pub(crate) ahead: Vec<(LogId, u64)>,
     pub(crate) last_seen: MonoMs,
 }
 
@@ -115,7 +119,8 @@ impl Beacons {
         let overtook = |(pulse, _): &(Pulse, SignedPulse)| pulse.boot == beacon.boot && pulse.counter > beacon.counter;
         let pulse = known.filter(|_| same_incarnation).and_then(|known| known.pulse.clone()).filter(overtook);
         let (node, advertised) = (beacon.node, beacon.heights.clone());
-        let mut latest = KnownBeacon { beacon, signed, pulse: None, heights, last_seen: now };
+        let ahead = known.filter(|_| same_incarnation).map(|known| known.ahead.clone()).unwrap_or_default();
+        let mut latest = KnownBeacon { beacon, signed, pulse: None, heights, ahead, last_seen: now };
         latest.add_heights(&advertised);
         if let Some((pulse, _)) = &pulse {
             latest.add_heights(&pulse.heights.clone());
@@ -147,6 +152,7 @@ impl Beacons {
             (known.beacon.incarnation, known.beacon.boot) == (pulse.incarnation, pulse.boot)
                 && pulse.counter > known.counter()
                 && pulse.heights.len() <= PULSE_HEIGHTS_MAX
+                && pulse.ahead.len() <= PULSE_AHEAD_MAX
         })
     }
 
@@ -154,6 +160,7 @@ impl Beacons {
     pub(crate) fn accept_pulse(&mut self, pulse: Pulse, signed: SignedPulse, now: MonoMs) {
         let Some(known) = self.nodes.get_mut(&pulse.node) else { return };
         known.add_heights(&pulse.heights);
+        known.ahead.clone_from(&pulse.ahead);
         known.last_seen = now;
         known.pulse = Some((pulse, signed));
     }
@@ -250,6 +257,7 @@ mod tests {
                 writable: false,
                 frontier_hash: [1; 32],
                 heights: vec![(LogId([log; 16]), counter)],
+                ahead: vec![],
             };
             (pulse.clone(), SignedPulse::sign(&pulse, &secret()))
         };

@@ -9,7 +9,9 @@ use core::net::SocketAddr;
 use std::collections::BTreeMap;
 
 use vatra_model::limits::{LINKS_MAX, LOGS_MAX};
-use vatra_model::wire::{BEACON_ADDRESSES_MAX, Beacon, Neighbour, PULSE_HEIGHTS_MAX, Pulse, SignedBeacon, SignedPulse};
+use vatra_model::wire::{
+    BEACON_ADDRESSES_MAX, Beacon, Neighbour, PULSE_AHEAD_MAX, PULSE_HEIGHTS_MAX, Pulse, SignedBeacon, SignedPulse,
+};
 use vatra_model::{LogId, MonoMs, NodeKey};
 
 use super::{Cost, Gossip, Gossiper};
@@ -71,6 +73,8 @@ pub(crate) struct BeaconSchedule {
     advertised_heights: BTreeMap<LogId, u64>,
     /// The time of the last height change, for each log that pulses still report.
     recent: BTreeMap<LogId, MonoMs>,
+    /// The latest flash entries that were stored beyond a gap, oldest first.
+    ahead: Vec<(LogId, u64)>,
     pub(super) beacon: Option<SignedBeacon>,
     pub(super) pulse: Option<SignedPulse>,
 }
@@ -89,6 +93,14 @@ impl BeaconSchedule {
     pub(crate) fn beacon_changed(&mut self, now: MonoMs) {
         self.beacon_due = self.beacon_due.min(now);
         self.last_over_metered = None;
+    }
+
+    /// Lists a durable flash entry in pulses until a height covers it, so that its origin learns of the delivery.
+    pub(crate) fn record_ahead(&mut self, log: LogId, seq: u64) {
+        if self.ahead.len() >= PULSE_AHEAD_MAX {
+            self.ahead.remove(0);
+        }
+        self.ahead.push((log, seq));
     }
 
     /// Sets this node's addresses, and schedules a beacon if they changed.
@@ -278,6 +290,9 @@ impl Gossiper<'_> {
             return;
         }
         self.gossip.schedule.counter += 1;
+        self.gossip.schedule.ahead.retain(|(log, seq)| {
+            self.logs.get(log).is_some_and(|state| *seq >= state.durable().height && state.contains_durable(*seq))
+        });
         let mut newest: Vec<(MonoMs, &LogId)> =
             self.gossip.schedule.recent.iter().map(|(log, changed)| (*changed, log)).collect();
         newest.sort_unstable_by_key(|recent| std::cmp::Reverse(*recent));
@@ -293,6 +308,7 @@ impl Gossiper<'_> {
             writable: self.is_writable,
             frontier_hash: self.logs.frontier().hash(),
             heights: newest.into_iter().filter_map(|(_, log)| height(log)).filter(|(_, height)| *height > 0).collect(),
+            ahead: self.gossip.schedule.ahead.clone(),
         };
         self.gossip.schedule.pulse = Some(SignedPulse::sign(&pulse, &self.identity.secret));
         for child in children.iter() {

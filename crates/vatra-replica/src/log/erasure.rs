@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use vatra_model::charter::MemberRole;
 use vatra_model::erasure::ErasureLedger;
-use vatra_model::{AudienceId, CheckedEntry, EntryHash, Head, LogId};
+use vatra_model::{CheckedEntry, EntryHash, Head, LogId};
 
 use super::{Fork, LogState, Logs};
 use crate::input::{Effect, IncarnationReason, Now};
@@ -45,11 +45,7 @@ impl LogState {
 impl Logs {
     /// Records the erasure and pruning statements in `entry` if its origin may issue them. Returns whether any was new.
     fn learn(&mut self, entry: &CheckedEntry) -> bool {
-        let may_issue = |state: &&LogState| {
-            state.checked.descriptor.audience == AudienceId::FEDERATION
-                && state.checked.role == MemberRole::Member
-                && self.covers(entry)
-        };
+        let may_issue = |state: &&LogState| state.checked.role == MemberRole::Member && self.covers(entry);
         let state = self.logs.get(&entry.header().log).filter(may_issue);
         state.is_some_and(|state| {
             self.removals.apply_entry(state.member(), entry, state.contains_durable(entry.header().seq.0))
@@ -110,7 +106,7 @@ impl Replica {
         }
     }
 
-    /// Starts a new incarnation if one of our logs is pruned at or beyond its head. A stale store would otherwise write
+    /// Starts a new incarnation if our log is pruned at or beyond its head. A stale store would otherwise write
     /// entries that every other node discards.
     fn abandon_pruned_logs(&mut self, effects: &mut Vec<Effect>) {
         let pruned = &self.logs.removals.for_member(self.identity.member()).pruned;
@@ -118,7 +114,7 @@ impl Replica {
             let next = self.logs.next(&log).0.0;
             pruned.next_touched(log, next).is_some() || pruned.has_entry(log, next.saturating_sub(1))
         };
-        if self.known_logs().filter(|log| self.is_own(log)).chain([self.own_log()]).any(is_passed) {
+        if is_passed(self.own_log()) {
             self.begin_incarnation(IncarnationReason::Pruned, effects);
         }
     }

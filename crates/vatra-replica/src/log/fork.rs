@@ -228,7 +228,7 @@ fn durable(row: &AheadRow) -> ((u64, EntryHash), Stray) {
 #[cfg(test)]
 mod tests {
     use vatra_model::wire::LogDescriptor;
-    use vatra_model::{AudienceId, Class, Entry, EntryDraft, Hlc, Incarnation, Realm, Secret, SignedHeader};
+    use vatra_model::{Class, Entry, EntryDraft, Hlc, Incarnation, Realm, Secret, SignedHeader};
 
     use super::*;
 
@@ -241,6 +241,7 @@ mod tests {
             hlc: Hlc(1),
             class: Class::Routine,
             expires_hours: 0,
+            key: None,
         };
         Entry::sign(&draft, vec![b"a stray".to_vec()], &Secret::from_seed(&[5; 32])).expect("entry is within limits")
     }
@@ -248,8 +249,8 @@ mod tests {
     #[test]
     fn stray_limit_applies_at_any_sequence_number() {
         let signed = SignedHeader::of(entry(5).entry());
-        let (incarnation, audience, realm) = (Incarnation(1), AudienceId::FEDERATION, Realm::OPS);
-        let log = LogDescriptor { certificate: [].into(), incarnation, audience, realm };
+        let incarnation = Incarnation(1);
+        let log = LogDescriptor { certificate: [].into(), incarnation };
         let stray_row = |number: usize| {
             let mut hash = EntryHash([9; 32]);
             hash.0[..8].copy_from_slice(&(number as u64).to_be_bytes());
@@ -276,8 +277,8 @@ mod tests {
     #[test]
     fn lower_fork_scans_only_unscanned_entries() {
         let signed = SignedHeader::of(entry(5).entry());
-        let (incarnation, audience, realm) = (Incarnation(1), AudienceId::FEDERATION, Realm::OPS);
-        let log = LogDescriptor { certificate: [].into(), incarnation, audience, realm };
+        let incarnation = Incarnation(1);
+        let log = LogDescriptor { certificate: [].into(), incarnation };
         let proof = ForkProof::new(log, signed, signed);
         let mut fork = Fork::proved(15, proof.clone(), None);
         assert_eq!(fork.scan_count(), STRAYS_MAX + 1);

@@ -68,13 +68,6 @@ pub(crate) struct QuotaUsage {
 }
 
 impl QuotaUsage {
-    /// Returns whether other nodes would accept one more sealed log from `owner` and still have slots for its future
-    /// incarnations.
-    pub(crate) fn has_reserve(&self, owner: (MemberCode, NodeKey)) -> bool {
-        let fits = |count: Option<&usize>, limit| count.unwrap_or(&0) + OWN_LOGS_RESERVED < limit;
-        fits(self.per_node.get(&owner), NODE_LOGS_MAX) && fits(self.per_member.get(&owner.0), MEMBER_LOGS_MAX)
-    }
-
     /// Checks that one more log of `owner` leaves every other member its share, however many members are malicious.
     pub(crate) fn check(&self, owner: (MemberCode, NodeKey), me: (MemberCode, NodeKey)) -> Result<(), Reject> {
         let limit = if owner == me { LOGS_MAX } else { LOGS_MAX - OWN_LOGS_RESERVED };

@@ -7,9 +7,7 @@ use vatra_model::charter::MemberRole;
 use vatra_model::limits::{
     AHEAD_ENTRIES_MAX, AHEAD_FREE_MAX, LOGS_MAX, MEMBER_AHEAD_MAX, MEMBER_LOGS_MAX, MEMBER_LOGS_SHARE, NODE_LOGS_MAX,
 };
-use vatra_model::{
-    AudienceId, CheckedEntry, Class, Entry, EntryDraft, Hlc, Incarnation, Public, Realm, Secret, WallMs,
-};
+use vatra_model::{CheckedEntry, Class, Entry, EntryDraft, Hlc, Incarnation, Public, Realm, Secret, WallMs};
 
 use super::quota::LOGS_SHARED;
 use super::*;
@@ -29,14 +27,9 @@ fn checked_log() -> CheckedLog {
         not_before: WallMs(0),
         serial: 1,
     };
-    let descriptor = LogDescriptor {
-        certificate: [].into(),
-        incarnation: Incarnation(1),
-        audience: AudienceId::FEDERATION,
-        realm: Realm::OPS,
-    };
+    let descriptor = LogDescriptor { certificate: [].into(), incarnation: Incarnation(1) };
     CheckedLog {
-        id: LogId::derive(certificate.member, &key, Incarnation(1), &AudienceId::FEDERATION),
+        id: LogId::derive(certificate.member, &key, Incarnation(1)),
         descriptor,
         certificate,
         role: MemberRole::Member,
@@ -56,6 +49,7 @@ fn chain(count: u64, label: &str) -> Vec<CheckedEntry> {
             hlc: Hlc(seq + 1),
             class: Class::Routine,
             expires_hours: 0,
+            key: None,
         };
         let entry = Entry::sign(&draft, vec![format!("{label} {seq}").into_bytes()], &secret())
             .expect("entry is within limits");
@@ -158,7 +152,7 @@ fn log_quotas_reserve_slots_for_own_logs_and_other_members() {
     let numbered = |number: u64, key: NodeKey| {
         let mut checked = checked_log();
         checked.certificate.key = key;
-        checked.id = LogId::derive(checked.certificate.member, &key, Incarnation(number), &AudienceId::FEDERATION);
+        checked.id = LogId::derive(checked.certificate.member, &key, Incarnation(number));
         checked
     };
     let (key, other) = (NodeKey([1; 32]), NodeKey([2; 32]));
@@ -172,7 +166,7 @@ fn log_quotas_reserve_slots_for_own_logs_and_other_members() {
         let mut checked = of_member(number);
         checked.certificate.member = member.parse().expect("valid member code");
         checked.certificate.key.0[31] ^= u8::try_from(member.len()).expect("member code is short");
-        checked.id = checked.certificate.log(Incarnation(number), &AudienceId::FEDERATION);
+        checked.id = checked.certificate.log(Incarnation(number));
         checked
     };
     let mut take =
@@ -203,7 +197,7 @@ fn revoked_logs_free_quota_and_are_evicted() {
                 let mut checked = checked_log();
                 checked.certificate.member = member.parse().expect("valid member code");
                 checked.certificate.key.0 = [100 + 2 * round + node; 32];
-                checked.id = checked.certificate.log(Incarnation(number), &AudienceId::FEDERATION);
+                checked.id = checked.certificate.log(Incarnation(number));
                 checked
             };
             admitted += (0..).take_while(|number| logs.register(numbered(*number), me).is_ok()).count();
@@ -238,7 +232,7 @@ fn entries_beyond_gaps_are_bounded_per_member() {
     let me = (checked_log().certificate.member, NodeKey([9; 32]));
     let of_incarnation = |incarnation: u64| {
         let mut checked = checked_log();
-        checked.id = checked.certificate.log(Incarnation(incarnation), &AudienceId::FEDERATION);
+        checked.id = checked.certificate.log(Incarnation(incarnation));
         checked
     };
     let entry = |log: LogId, seq: u64| {
@@ -250,6 +244,7 @@ fn entries_beyond_gaps_are_bounded_per_member() {
             hlc: Hlc(seq + 1),
             class: Class::Routine,
             expires_hours: 0,
+            key: None,
         };
         Entry::sign(&draft, vec![vec![7]], &secret()).expect("entry is within limits")
     };

@@ -6,8 +6,7 @@ use vatra_model::certificate::SignedCertificate;
 use vatra_model::charter::Charter;
 use vatra_model::wire::LogDescriptor;
 use vatra_model::{
-    AudienceId, CheckedEntry, Class, Entry, EntryDraft, EntryHash, Frontier, Hlc, Incarnation, LogId, Realm, Secret,
-    Seq,
+    CheckedEntry, Class, Entry, EntryDraft, EntryHash, Frontier, Hlc, Incarnation, LogId, Realm, Secret, Seq,
 };
 use vatra_replica::{Effect, Input};
 
@@ -17,7 +16,7 @@ use crate::support::*;
 pub(crate) const EQUIVOCATOR: u8 = 9;
 
 pub(crate) fn log() -> LogId {
-    LogId::derive(code(EQUIVOCATOR), &key(EQUIVOCATOR), Incarnation(77), &AudienceId::FEDERATION)
+    LogId::derive(code(EQUIVOCATOR), &key(EQUIVOCATOR), Incarnation(77))
 }
 
 pub(crate) fn entry(seq: u64, prev: EntryHash, payload: &str) -> CheckedEntry {
@@ -27,18 +26,13 @@ pub(crate) fn entry(seq: u64, prev: EntryHash, payload: &str) -> CheckedEntry {
 /// Signs an entry directly, without a replica.
 pub(crate) fn sign_entry(secret: &Secret, log: LogId, seq: u64, prev: EntryHash, payload: &str) -> CheckedEntry {
     let (hlc, class, seq) = (Hlc(1_000 + seq), Class::Routine, Seq(seq));
-    let draft = EntryDraft { realm: Realm::OPS, log, seq, prev, hlc, class, expires_hours: 0 };
+    let draft = EntryDraft { realm: Realm::OPS, log, seq, prev, hlc, class, expires_hours: 0, key: None };
     Entry::sign(&draft, vec![payload.as_bytes().to_vec()], secret).expect("entry is within limits")
 }
 
 /// Builds the descriptor of a node's federation log in one incarnation.
 pub(crate) fn descriptor(certificate: &SignedCertificate, incarnation: u64) -> LogDescriptor {
-    LogDescriptor {
-        certificate: certificate.encode().into(),
-        incarnation: Incarnation(incarnation),
-        audience: AudienceId::FEDERATION,
-        realm: Realm::OPS,
-    }
+    LogDescriptor { certificate: certificate.encode().into(), incarnation: Incarnation(incarnation) }
 }
 
 /// Builds a chain that starts at sequence number `from`, with one entry per payload.

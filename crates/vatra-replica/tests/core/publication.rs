@@ -47,20 +47,21 @@ fn changes_are_batched_with_flash_first() {
 }
 
 #[test]
-fn new_reader_key_starts_new_sealed_log() {
+fn new_reader_key_is_announced_in_same_log() {
     let mut node = Node::new(0);
     let audience = vec!["UA".parse().unwrap()].try_into().unwrap();
     let sealed = |(token, secret): (u64, u8)| {
         let readers = Readers::with_keys(&audience, |_| Some(vatra_seal::public_key(&[secret; 32])));
         Input::Publish { token, readers: Some(Arc::new(readers)), class: Class::Flash, changes: vec![vec![1]] }
     };
-    let logs = [(1, 1), (2, 1), (3, 2)].map(|call| {
+    let published = [(1, 1), (2, 1), (3, 2)].map(|call| {
         node.act([sealed(call)]).into_iter().find_map(|effect| match effect {
-            Effect::Published { log, .. } => Some(log),
+            Effect::Published { log, locations, .. } => Some((log, locations[0].0.0)),
             _ => None,
         })
     });
-    assert!(logs[0] == logs[1] && logs[1] != logs[2] && !logs.contains(&None), "{logs:?}");
+    // Entry 0 opens the log, and entries 1 and 4 are the announcements.
+    assert_eq!(published, [2, 3, 5].map(|seq| Some((node.replica.own_log(), seq))));
 }
 
 #[test]

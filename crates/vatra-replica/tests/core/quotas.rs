@@ -7,7 +7,7 @@ use vatra_model::charter::{Charter, Revocation};
 use vatra_model::limits::NODE_LOGS_MAX;
 use vatra_model::wire::{LogDescriptor, Message, WantClasses};
 use vatra_model::{
-    AudienceId, CheckedEntry, EntryHash, ForkProof, Frontier, Incarnation, LogId, Secret, Seq, SignedHeader, WallMs,
+    CheckedEntry, EntryHash, ForkProof, Frontier, Incarnation, LogId, Secret, Seq, SignedHeader, WallMs,
 };
 use vatra_replica::{Effect, Event, Input, Reject};
 
@@ -39,7 +39,7 @@ impl Writer {
 
     fn log(&self, incarnation: u64) -> LogId {
         let key = self.secret.node_key();
-        LogId::derive(code(self.member), &key, Incarnation(incarnation), &AudienceId::FEDERATION)
+        LogId::derive(code(self.member), &key, Incarnation(incarnation))
     }
 
     fn entry(&self, incarnation: u64, payload: &str) -> CheckedEntry {

@@ -15,17 +15,13 @@ fn new_directory_is_initialised_and_reopens() {
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path().join("a/store");
     let mut directory = StoreDirectory::acquire(&dir, EngineKind::Redb).unwrap();
-    assert_eq!(format_of(&dir), "vatra store format 3\nengine redb\nstate creating\n");
+    assert_eq!(format_of(&dir), "vatra store format 4\nengine redb\nstate creating\n");
     fs::write(directory.data_path(), b"data").unwrap();
     directory.mark_complete().unwrap();
     drop(directory);
-    assert_eq!(format_of(&dir), "vatra store format 3\nengine redb\nstate complete\n");
+    assert_eq!(format_of(&dir), "vatra store format 4\nengine redb\nstate complete\n");
     StoreDirectory::acquire(&dir, EngineKind::Redb).unwrap();
     assert_eq!(fs::read(dir.join("store.redb")).unwrap(), b"data");
-    // The previous format version is upgraded on open.
-    fs::write(dir.join("FORMAT"), "vatra store format 2\nengine redb\nstate complete\n").unwrap();
-    StoreDirectory::acquire(&dir, EngineKind::Redb).unwrap().mark_complete().unwrap();
-    assert_eq!(format_of(&dir), "vatra store format 3\nengine redb\nstate complete\n");
 }
 
 #[test]
@@ -62,11 +58,11 @@ fn unsupported_format_error_names_version_and_remedy() {
     let temp = tempfile::tempdir().unwrap();
     create_store(temp.path());
     for text in
-        ["vatra store format 7\nengine glacier\nmood fine\n", "vatra store format 1\nengine redb\nstate complete\n"]
+        ["vatra store format 7\nengine glacier\nmood fine\n", "vatra store format 3\nengine redb\nstate complete\n"]
     {
         fs::write(temp.path().join("FORMAT"), text).unwrap();
         let error = StoreDirectory::acquire(temp.path(), EngineKind::Redb).unwrap_err().to_string();
-        assert!(error.contains("this version reads format 3") && error.contains("move the directory away"), "{error}");
+        assert!(error.contains("this version reads format 4") && error.contains("move the directory away"), "{error}");
         assert_eq!(format_of(temp.path()), text, "the file must be unchanged");
     }
 }

@@ -91,7 +91,7 @@ fn epoch_must_state_exactly_the_required_cuts() {
 
 #[test]
 fn statement_is_valid_only_if_every_cut_lists_it() {
-    let statement = |seq, id| ChangeRef { log: LOG, seq: Seq(seq), index: 0, id: ChangeId([id; 16]) };
+    let statement = |seq, id| ChangeRef { log: LOG, seq: Seq(seq), index: 0, id: ChangeId([id; 16]), key: None };
     let keeping = |ids: &[u8]| Cut { statements: ids.iter().map(|id| ChangeId([*id; 16])).collect(), ..cut_at(4) };
     let valid = |charter: &Charter| {
         [(1, 1), (2, 2), (3, 3), (5, 4)].map(|(seq, id)| charter.is_statement_valid(writer(90, 0), &statement(seq, id)))

@@ -17,8 +17,7 @@ use vatra_model::fork::stray_log;
 use vatra_model::pack::Packer;
 use vatra_model::wire::LogDescriptor;
 use vatra_model::{
-    AudienceId, Change, CheckedEntry, Head, Incarnation, InjectedScheme, LogId, NodeKey, Position, Realm, Seq, WallMs,
-    codec,
+    Change, CheckedEntry, Head, Incarnation, InjectedScheme, LogId, NodeKey, Position, Seq, WallMs, codec,
 };
 use vatra_projection::crash_marker::CrashMarker;
 use vatra_projection::entry_codec::unpack_entry;
@@ -216,15 +215,10 @@ fn scan_store(store: &Store, owner: StoreOwner<'_>, now: WallMs) -> anyhow::Resu
     };
     let fallback = IncarnationRow { number: Incarnation(0), opened: now, boot: 0 };
     let incarnation = current_incarnation(old).ok().flatten().unwrap_or(fallback);
-    let own_log = owner.certificate.certificate().log(incarnation.number, &AudienceId::FEDERATION);
+    let own_log = owner.certificate.certificate().log(incarnation.number);
     let mut packer = Packer::new();
     let trust = Trust::new(charter.clone()).with_scheme(owner.scheme);
-    let own = LogDescriptor {
-        certificate: owner.certificate.encode().into(),
-        incarnation: incarnation.number,
-        audience: AudienceId::FEDERATION,
-        realm: Realm::OPS,
-    };
+    let own = LogDescriptor { certificate: owner.certificate.encode().into(), incarnation: incarnation.number };
     let mut logs = recover_logs(&snapshot, &mut packer, &trust, (own_log, own))?;
     let forks = strays::forks(old)?;
     for (log, fork) in &forks {
@@ -239,9 +233,8 @@ fn scan_store(store: &Store, owner: StoreOwner<'_>, now: WallMs) -> anyhow::Resu
     let mut lost = 0;
     for (log, recovered) in &mut logs {
         let (member, end) = (recovered.checked.certificate.member, charter.log_end(recovered.checked.writer(), log));
-        let is_open = recovered.checked.descriptor.audience == AudienceId::FEDERATION;
         lost += scan_log(old, *log, recovered, &times, now, &mut packer, &mut |located, entry| {
-            if is_open && end.is_none_or(|end| end.covers(located.seq, entry.hash())) {
+            if end.is_none_or(|end| end.covers(located.seq, entry.hash())) {
                 forgotten.apply_entry(member, entry, true);
             }
             found.push(located);
@@ -378,12 +371,9 @@ fn recover_logs(
 fn descriptor_from_first_entry(snapshot: &Snapshot, packer: &mut Packer, log: LogId) -> Option<LogDescriptor> {
     let entry = unpack_entry(packer, &snapshot.entry(log, Seq(0)).ok()??).ok()?;
     match Change::decode(entry.changes.first()?.bytes()?).ok()? {
-        Change::Open(open) => Some(LogDescriptor {
-            certificate: open.certificate.into(),
-            incarnation: open.incarnation,
-            audience: open.audience,
-            realm: entry.header.realm,
-        }),
+        Change::Open(open) => {
+            Some(LogDescriptor { certificate: open.certificate.into(), incarnation: open.incarnation })
+        }
         _ => None,
     }
 }

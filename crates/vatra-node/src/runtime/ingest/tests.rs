@@ -2,9 +2,7 @@ use prometheus_client::registry::Registry;
 use vatra_model::certificate::NodeCertificate;
 use vatra_model::charter::{Charter, CharterEpoch, CharterMember, MemberRole, SignedEpoch};
 use vatra_model::wire::{EntriesFrame, LogDescriptor};
-use vatra_model::{
-    AudienceId, Class, Entry, EntryDraft, EntryHash, Hlc, Incarnation, MemberCode, Realm, Secret, Seq, WallMs,
-};
+use vatra_model::{Class, Entry, EntryDraft, EntryHash, Hlc, Incarnation, MemberCode, Secret, Seq, WallMs};
 use vatra_replica::SentDescriptors;
 
 use super::*;
@@ -87,12 +85,21 @@ fn response_frame(request: u32) -> (NodeKey, Vec<u8>) {
         not_before: WallMs(0),
         serial: 1,
     };
-    let (incarnation, audience, realm) = (Incarnation(1), AudienceId::FEDERATION, Realm::OPS);
-    let log = certificate.log(incarnation, &audience);
+    let incarnation = Incarnation(1);
+    let log = certificate.log(incarnation);
     let signed = certificate.sign(&Secret::from_seed(&[9; 32])).expect("certificate names are valid");
-    let descriptor = LogDescriptor { certificate: signed.encode().into(), incarnation, audience, realm };
+    let descriptor = LogDescriptor { certificate: signed.encode().into(), incarnation };
     let (prev, class) = (EntryHash::ZERO, Class::Routine);
-    let draft = EntryDraft { realm, log, seq: Seq(0), prev, hlc: Hlc(1), class, expires_hours: 0 };
+    let draft = EntryDraft {
+        realm: vatra_model::Realm::OPS,
+        log,
+        seq: Seq(0),
+        prev,
+        hlc: Hlc(1),
+        class,
+        expires_hours: 0,
+        key: None,
+    };
     let entry = Entry::sign(&draft, vec![b"a change".to_vec()], &origin).expect("small");
     let entries_frame = SentDescriptors::default().frame(Some(request), [entry.entry()], |_| Some(descriptor.clone()));
     (origin.node_key(), frame(&codec::encode(&Message::Entries(entries_frame))))

@@ -141,7 +141,7 @@ impl Witness {
             let node = log.certificate.certificate();
             for statement in &log.head.statements {
                 let subject = format!("{} {} by {} of {}", statement.kind, statement.id, node.node, node.member);
-                let location = ChangeRef { log: id, seq: statement.seq, index: 0, id: statement.id };
+                let location = ChangeRef { log: id, seq: statement.seq, index: 0, id: statement.id, key: None };
                 if next.is_statement_valid(writer, &location) {
                     review.statements.push(format!("{subject} remains valid"));
                 } else {

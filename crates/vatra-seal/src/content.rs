@@ -1,0 +1,241 @@
+//! Content keys: their announcement to readers, and the encryption of changes and of store rows derived from them.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use thiserror::Error;
+use vatra_model::change::KeyAnnouncement;
+use vatra_model::limits::{CHANGE_BYTES_MAX, MEMBERS_MAX};
+use vatra_model::pack::Packer;
+use vatra_model::{Entry, EntryHeader, KeyId, KeyRef, LogId, MemberCode, Realm, Seq};
+use zeroize::Zeroizing;
+
+use crate::cipher::{Cipher, OpenError, PLAIN_BYTES_MAX, mac};
+use crate::keys::{self, SealingKeys};
+use crate::readers::{READER_BYTES, Readers};
+
+const SUITE: u8 = 1;
+/// Size of one wrap: the HPKE `enc`, the encrypted content key and the authentication tag.
+const WRAP_BYTES: usize = 32 + 32 + 16;
+/// Number of leading bytes of a sealing key's public half that identify it in a saved content key.
+const SAVED_TAG_BYTES: usize = 8;
+
+/// Failure to obtain a content key from its announcement.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+pub enum UnwrapError {
+    /// None of the wraps is addressed to the given keys. Another key may open the announcement.
+    #[error("the content key is not wrapped for any key of this node")]
+    NoMatchingKey,
+    /// The wraps, readers and key id are inconsistent with each other. No reader accepts such an announcement.
+    #[error("the key wraps do not match the readers that the announcement declares")]
+    Inconsistent,
+}
+
+/// A symmetric key with its readers. It is valid only in the log that announces it, and is zeroised on drop.
+pub struct ContentKey {
+    secret: Zeroizing<[u8; 32]>,
+    log: LogId,
+    reference: KeyRef,
+    readers: Readers,
+    changes: Cipher,
+    rows: Cipher,
+    masks: Cipher,
+}
+
+impl ContentKey {
+    /// Derives the key that entry `announced` of `log` announces to `readers`, from a secret random seed.
+    ///
+    /// The readers are an input, so that two copies of a process, which have the same seed, never use one key for two
+    /// audiences.
+    #[must_use]
+    pub fn derive(seed: &[u8; 32], log: LogId, announced: Seq, readers: Readers) -> ContentKey {
+        let context = context(readers.audience().realm(), log, announced);
+        let secret = Zeroizing::new(mac(seed, "vatra content key v1", &[&context, &readers.encode()]));
+        ContentKey::new(secret, log, announced, readers)
+    }
+
+    pub(crate) fn new(secret: Zeroizing<[u8; 32]>, log: LogId, announced: Seq, readers: Readers) -> ContentKey {
+        let context = context(readers.audience().realm(), log, announced);
+        // The id looks random to relays. It commits each entry to the key and the readers, so that an origin cannot
+        // show different content to different readers by signing two announcements.
+        let tag = mac(&secret, "vatra key id v1", &[&context, &readers.encode()]);
+        let id = KeyId(*tag.first_chunk().expect("the MAC is longer than a key id"));
+        let derive = |info| Cipher::derive(&context, &secret, info);
+        let (changes, rows, masks) = (derive(CHANGE_KEY), derive("vatra row key v1"), derive("vatra mask key v1"));
+        ContentKey { secret, log, reference: KeyRef { id, announced }, readers, changes, rows, masks }
+    }
+
+    /// Recovers the key that `entry` of member `writer` announces, and verifies that every reader with a wrap receives
+    /// the same key. [`ContentKey::unwrap_cost`] bounds the time that this takes.
+    ///
+    /// # Errors
+    /// Returns [`UnwrapError::NoMatchingKey`] if no wrap is addressed to `keys`, or [`UnwrapError::Inconsistent`] if
+    /// the entry is not a correct announcement.
+    pub fn unwrap(keys: &SealingKeys, entry: &Entry, writer: MemberCode) -> Result<ContentKey, UnwrapError> {
+        let (header, announcement) = (&entry.header, announcement_in(entry).ok_or(UnwrapError::Inconsistent)?);
+        let wraps = announcement.wraps.strip_prefix(&[SUITE]).ok_or(UnwrapError::NoMatchingKey)?;
+        let context = context(header.realm, header.log, header.seq);
+        let info = wrap_info(&context);
+        let open = |wrap: &[u8]| {
+            let (enc, sealed) = wrap.split_at(32);
+            let key = Zeroizing::new(keys.receivers(enc, &info).find_map(|mut hpke| hpke.open(sealed, &[]).ok())?);
+            Some(Zeroizing::new(<[u8; 32]>::try_from(&key[..]).ok()?))
+        };
+        let secret =
+            wraps.chunks_exact(WRAP_BYTES).take(MEMBERS_MAX).find_map(open).ok_or(UnwrapError::NoMatchingKey)?;
+        let head = Cipher::derive(&context, &secret, CHANGE_KEY).open_padded(&announcement.head).ok();
+        let readers = head.and_then(|head| Readers::decode(&head)).ok_or(UnwrapError::Inconsistent)?;
+        let key = ContentKey::new(secret, header.log, header.seq, readers);
+        // Wraps are deterministic, so recomputing them verifies the wraps of all other readers too.
+        let is_consistent = key.is_named_by(header)
+            && key.readers.key_of(writer).is_some()
+            && wraps.len() == key.readers.wrap_count() * WRAP_BYTES
+            && key.try_announcement().as_ref() == Some(&announcement);
+        if is_consistent { Ok(key) } else { Err(UnwrapError::Inconsistent) }
+    }
+
+    /// Returns the maximum number of X25519 operations, of about 0.1 ms each, that unwrapping `entry` takes.
+    #[must_use]
+    pub fn unwrap_cost(keys: &SealingKeys, entry: &Entry) -> u64 {
+        let wraps = announcement_in(entry).map_or(0, |announcement| announcement.wraps.len() / WRAP_BYTES);
+        (wraps.min(MEMBERS_MAX) * (keys.public().count() + 3)) as u64
+    }
+
+    /// Encrypts this key for a reader's store, under the sealing key that unwraps it. Loading the result takes
+    /// microseconds, because it needs no public-key operation.
+    ///
+    /// Returns `None` if `keys` contains no reader's key.
+    #[must_use]
+    pub fn save(&self, keys: &SealingKeys) -> Option<Vec<u8>> {
+        let public = self.readers.keys().find(|key| keys.contains(key))?;
+        let (announced, readers) = (self.reference.announced.0.to_le_bytes(), self.readers.encode());
+        let plain = Zeroizing::new([&self.secret[..], &self.log.0, &announced, &readers].concat());
+        let sealed = keys.storage_cipher(public)?.seal_padded(&plain, self.readers.wrap_count() * READER_BYTES);
+        Some([&public[..SAVED_TAG_BYTES], &sealed].concat())
+    }
+
+    /// Decrypts the output of [`ContentKey::save`]. Returns `None` if the sealing key is not in `keys`.
+    #[must_use]
+    pub fn load(keys: &SealingKeys, saved: &[u8]) -> Option<ContentKey> {
+        let (tag, sealed) = saved.split_at_checked(SAVED_TAG_BYTES)?;
+        let plain = Zeroizing::new(keys.storage_cipher(tag)?.open_padded(sealed).ok()?);
+        let (secret, rest) = plain.split_first_chunk()?;
+        let (log, rest) = rest.split_first_chunk()?;
+        let (announced, readers) = rest.split_first_chunk()?;
+        let announced = Seq(u64::from_le_bytes(*announced));
+        Some(ContentKey::new(Zeroizing::new(*secret), LogId(*log), announced, Readers::decode(readers)?))
+    }
+
+    /// Returns the key wraps and the encrypted reader list (`head`). Both are deterministic given the key, so that
+    /// every reader can recompute them.
+    #[must_use]
+    pub fn announcement(&self) -> KeyAnnouncement {
+        self.try_announcement().expect("reader keys were validated when they were selected")
+    }
+
+    fn try_announcement(&self) -> Option<KeyAnnouncement> {
+        // Deduplicate: members may share a key, and two identical wraps would reveal to relays that they are readers.
+        let keys: BTreeSet<[u8; 32]> = self.readers.keys().copied().collect();
+        let decoy = |index| keys::derived_key(&mac(&self.secret, "vatra padding recipient v1", &[&[index]]));
+        let recipients = keys.into_iter().chain((0..=u8::MAX).map(decoy)).take(self.readers.wrap_count());
+        let wraps: BTreeSet<Vec<u8>> = recipients.map(|key| self.wrap(&key)).collect::<Option<_>>()?;
+        let head = self.changes.seal_padded(&self.readers.encode(), self.readers.wrap_count() * READER_BYTES);
+        Some(KeyAnnouncement { wraps: [SUITE].into_iter().chain(wraps.into_iter().flatten()).collect(), head })
+    }
+
+    pub(crate) fn wrap(&self, recipient: &[u8; 32]) -> Option<Vec<u8>> {
+        let context = context(self.realm(), self.log, self.reference.announced);
+        let ikm = Zeroizing::new(mac(&self.secret, "vatra wrap v1", &[&context, recipient]));
+        let (enc, mut hpke) = keys::sender(recipient, &wrap_info(&context), &ikm)?;
+        Some([&enc[..], &hpke.seal(&*self.secret, &[]).ok()?].concat())
+    }
+
+    /// Returns the reference to this key that its announcement and the entries sealed with it carry.
+    #[must_use]
+    pub fn reference(&self) -> KeyRef {
+        self.reference
+    }
+
+    /// Returns the log that announces this key.
+    #[must_use]
+    pub fn log(&self) -> LogId {
+        self.log
+    }
+
+    /// Returns the realm of the entries that are sealed with this key.
+    #[must_use]
+    pub fn realm(&self) -> Realm {
+        self.readers.audience().realm()
+    }
+
+    /// Returns whether `header` names this key, in the log and realm for which it was announced.
+    #[must_use]
+    pub fn is_named_by(&self, header: &EntryHeader) -> bool {
+        (header.key, header.log, header.realm) == (Some(self.reference), self.log, self.realm())
+    }
+
+    /// Returns the readers of the key.
+    #[must_use]
+    pub fn readers(&self) -> &Readers {
+        &self.readers
+    }
+
+    /// Compresses and encrypts a change. The result is padded to a power of two from 256 to 65,536 bytes.
+    ///
+    /// # Panics
+    /// Panics if `change` is longer than [`PLAIN_BYTES_MAX`].
+    pub fn seal(&self, packer: &mut Packer, change: &[u8]) -> Vec<u8> {
+        assert!(change.len() <= PLAIN_BYTES_MAX, "oversized changes must be rejected before sealing");
+        self.changes.seal_padded(&packer.pack(change), 0)
+    }
+
+    /// Decrypts and decompresses a change.
+    ///
+    /// # Errors
+    /// Returns an [`OpenError`] if the input is not a valid ciphertext for this key.
+    pub fn open(&self, packer: &mut Packer, sealed: &[u8]) -> Result<Vec<u8>, OpenError> {
+        packer.unpack(&self.changes.open_padded(sealed)?, CHANGE_BYTES_MAX).map_err(|_| OpenError::Unreadable)
+    }
+
+    /// Encrypts a row of a reader's local store.
+    #[must_use]
+    pub fn seal_row(&self, row: &[u8]) -> Vec<u8> {
+        self.rows.seal(row)
+    }
+
+    /// Decrypts a row.
+    ///
+    /// # Errors
+    /// Returns an [`OpenError`] if the input is not a valid ciphertext for this key.
+    pub fn open_row(&self, sealed: &[u8]) -> Result<Vec<u8>, OpenError> {
+        self.rows.open(sealed)
+    }
+
+    /// Returns a one-time pad for a fixed-size field. `label` must be unique to that field.
+    #[must_use]
+    pub fn mask(&self, label: &[u8]) -> [u8; 32] {
+        self.masks.mac(label)
+    }
+}
+
+impl fmt::Debug for ContentKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "ContentKey({})", self.reference.id)
+    }
+}
+
+const CHANGE_KEY: &str = "vatra change key v1";
+
+fn announcement_in(entry: &Entry) -> Option<KeyAnnouncement> {
+    let [change] = &entry.changes[..] else { return None };
+    KeyAnnouncement::decode(change.bytes()?)
+}
+
+/// Returns the bytes that bind a key to its realm and to the location of its announcement.
+fn context(realm: Realm, log: LogId, announced: Seq) -> Vec<u8> {
+    [&realm.0[..], &log.0, &announced.0.to_le_bytes()].concat()
+}
+
+fn wrap_info(context: &[u8]) -> Vec<u8> {
+    [b"vatra content key v1", context].concat()
+}
