@@ -53,6 +53,7 @@ fn real_nodes() -> Result<()> {
         Ok(())
     };
     flash("idle", &|sent| Ok(sent >= 1_000))?;
+    lab.amend_charter("grace", &["1s"])?;
     lab.amend_charter("retention", &["10s"])?;
     flash("pruning", &|sent| Ok(lab.client(0).alert_count()? == sent))?;
     flash("compacting", &|_| Ok(lab.node(0).log()?.contains("compacted store")))?;

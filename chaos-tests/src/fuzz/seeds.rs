@@ -76,6 +76,7 @@ pub(super) fn charter(epochs: u64) -> Charter {
         cuts: Vec::new(),
         groups: Default::default(),
         retention: None,
+        grace_seconds: None,
     };
     let sign = |epoch: &CharterEpoch| {
         let mut signed = SignedEpoch::draft(epoch.clone()).expect("valid epoch");

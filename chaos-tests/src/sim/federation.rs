@@ -57,6 +57,7 @@ impl Federation {
             cuts: Vec::new(),
             groups: Default::default(),
             retention: None,
+            grace_seconds: None,
         };
         let roots: Vec<Secret> = (0..members).map(|index| root(name, seed, index)).collect();
         let charter = Charter::from_first_epoch(sign_epoch(&roots, epoch)).expect("all members have signed");

@@ -53,7 +53,8 @@ fn erased_alert_is_removed_everywhere_and_stays_erased_after_restore() -> Result
     lab.client(LT).respond(&id, &json!({"note": "We know the dispatcher"}))?;
 
     lab.cli(LT).run(["erase", &id, "--reason", "not ours"])?.expect_code(1)?;
-    vatra(&lab, UA, &format!("erase {id} --reason personal"))?;
+    let keys = lab.dir().join("lab/members/ua");
+    vatra(&lab, UA, &format!("erase {id} --reason personal --now --member {}", keys.display()))?;
     let status = |lab: &Lab| vatra(lab, UA, &format!("erase status {id}"));
     lab.wait_until(30, "two receipts", || {
         status(&lab).map(|status| status["confirmed"] == 2 && status.to_string().contains("PL unreachable since"))
@@ -98,6 +99,7 @@ fn ended_alerts_are_pruned_and_bundle_restores_remainder() -> Result<()> {
             lab.client(UA).post(&format!("/api/v1/alerts/{id}/resolve"), &json!({}))?.expect_status(200)?;
         }
     }
+    lab.amend_charter("grace", &["1s"])?;
     lab.amend_charter("retention", &["1s"])?;
     lab.wait_alert_count(3, 120)?;
     let (bundle, digest) = (lab.dir().join("all.bundle"), lab.client(UA).digest()?);

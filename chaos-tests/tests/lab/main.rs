@@ -8,6 +8,7 @@ mod charter_review;
 mod clients;
 mod clocks;
 mod cuts;
+mod deletion;
 mod erasure;
 mod exercises;
 mod failing_disk;

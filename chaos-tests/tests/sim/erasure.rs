@@ -17,6 +17,8 @@ use vatra_store::Space;
 
 const MEMBERS: usize = 3;
 const RETENTION_MS: u64 = 400_000;
+/// Shorter than the intervals between the checks, which expect that erased records are deleted.
+const GRACE_SECONDS: u32 = 2;
 
 /// The kind of an alert. Sealed and exercise alerts are addressed to the first two members, and the third relays them.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -65,7 +67,7 @@ impl Harness {
     fn new(seed: u64) -> Result<Harness> {
         let retention = Retention { seconds: u32::try_from(RETENTION_MS / 1_000)?, waived: Vec::new() };
         let mut world = World::new(Setup::new(seed, MEMBERS));
-        world.set_retention(0, Some(retention));
+        world.amend_charter(0, |epoch| (epoch.retention, epoch.grace_seconds) = (Some(retention), Some(GRACE_SECONDS)));
         // The stores that these tests wipe and restore predate the epoch.
         (0..MEMBERS).for_each(|node| world.nodes[node].site.charter = world.federation.charter().clone());
         world.run_for(2_000);
@@ -130,6 +132,12 @@ impl Harness {
     /// Lets `ms` pass in three steps, each of which runs only long enough to replicate the work of overdue timers.
     fn run_timers(&mut self, ms: u64) {
         for _ in 0..3 {
+            // A node that was away, or restored from an old backup, sees active alerts being pruned.
+            for node in 0..MEMBERS {
+                if !self.world.core(node).views().origins.deletion_progress().suspended.is_empty() {
+                    self.call(node, vec![LocalOp::ConfirmDeletions]);
+                }
+            }
             self.world.skip(ms / 3);
             self.world.run_for(4_000);
         }

@@ -2,6 +2,7 @@
 
 mod catch_up;
 mod checks;
+mod deletion;
 mod erasure;
 mod faults;
 mod forks;

@@ -74,6 +74,8 @@ pub struct MemberInfo {
     pub role: &'static str,
     /// Current public key for sealing records to this member, in hexadecimal.
     pub sealing_key: String,
+    /// Public root key, in hexadecimal.
+    pub root_key: String,
 }
 
 /// Delivery and acknowledgement state of an alert at one member.

@@ -1,18 +1,19 @@
-//! Routes for erasing a record on every node and tracking the members' confirmations.
+//! Routes for erasing a record on every node, tracking the members' confirmations, and controlling deletion.
 
 use axum::http::StatusCode;
 use axum::response::Response;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use vatra_model::draft::json;
+use vatra_model::draft::{DraftError, json};
+use vatra_model::erasure::STATEMENT_ITEMS_MAX;
 use vatra_model::schema::string_schemas::Line;
-use vatra_model::{MemberCode, RecordId, WallMs};
+use vatra_model::{ChangeId, MemberCode, NodeKey, RecordId, WallMs};
 
 use crate::alerts::check_reason;
 use crate::api::{Call, to_json_response};
 use crate::audit::with_audit_detail;
 use crate::problem::Problem;
-use crate::{NodeReach, Service};
+use crate::{NodeReach, Service, ServiceError};
 
 /// Request to erase a record.
 #[derive(Deserialize, JsonSchema)]
@@ -21,6 +22,16 @@ pub(crate) struct EraseBody {
     /// Reason for the erasure, visible to all members. For a sealed record it is written only to this node's audit log.
     #[schemars(with = "Line")]
     reason: String,
+}
+
+/// Request to delete an erased record without waiting for the grace period.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct DeleteNowBody {
+    /// The value of `deletion.statements` in the erasure.
+    statements: Vec<ChangeId>,
+    /// Signature of the statements by the member's root key, as 128 hexadecimal characters.
+    signature: String,
 }
 
 /// Progress of an erasure across the federation.
@@ -38,6 +49,52 @@ pub struct Erasure {
     pub confirmed: usize,
     /// Confirmation state of every member of the federation.
     pub members: Vec<ErasureReceipt>,
+    /// Progress of the deletion at this node.
+    pub deletion: Deletion,
+}
+
+/// Progress of the deletion of an erased record's bytes at one node. Each node counts the grace period from receipt.
+#[derive(Clone, Debug, Default, Serialize, JsonSchema)]
+pub struct Deletion {
+    /// Whether this node has deleted all changes of the record, including other members' responses.
+    pub deleted: bool,
+    /// Running time of this node until the grace period ends. Null once it has ended.
+    pub grace_remaining_seconds: Option<u64>,
+    /// Members whose changes to the record this node still stores.
+    pub stored_changes_of: Vec<MemberCode>,
+    /// Ids of the erase statements that this node signed and that are in their grace period.
+    pub statements: Vec<ChangeId>,
+}
+
+/// Deletions that wait for a revocation, a peer or an operator's confirmation.
+#[derive(Clone, Debug, Default, Serialize, JsonSchema)]
+pub struct OpenDeletions {
+    /// Deletions that this node has suspended because a checkpoint hid active records.
+    pub suspended: Vec<SuspendedDeletion>,
+    /// Entries that were deleted under a statement that is now void, and that no peer has supplied.
+    pub missing: Vec<MissingEntries>,
+}
+
+/// The checkpoints of one node key that hid active records.
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+pub struct SuspendedDeletion {
+    /// Member that owns the records.
+    pub member: MemberCode,
+    /// Name of the node that signed the checkpoints.
+    pub signer: String,
+    /// Key of that node.
+    pub key: NodeKey,
+    /// Number of active records that were hidden.
+    pub records: u64,
+}
+
+/// The missing entries of one member.
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+pub struct MissingEntries {
+    /// Member that wrote the entries. Only it can confirm their deletion.
+    pub member: MemberCode,
+    /// Number of entries that are partly or wholly missing.
+    pub entries: u64,
 }
 
 /// One member's confirmation state for an erasure.
@@ -45,8 +102,8 @@ pub struct Erasure {
 pub struct ErasureReceipt {
     /// Member code.
     pub member: MemberCode,
-    /// Whether all of the member's nodes report having the erasure statements, and the member has erased its own
-    /// responses.
+    /// Whether all of the member's nodes report having the erasure statements, which hide the record. This does not
+    /// confirm that the bytes are deleted.
     pub confirmed: bool,
     /// Human-readable state, such as the time since which the member has been unreachable. Times are in UTC.
     pub text: String,
@@ -61,6 +118,32 @@ pub(crate) async fn erase<S: Service>(mut call: Call<S>) -> Result<Response, Pro
     check_reason(&reason)?;
     call.service().erase(&call.caller, id, reason.clone()).await?;
     Ok(with_audit_detail(read(call).await?, reason))
+}
+
+pub(crate) async fn delete_now<S: Service>(mut call: Call<S>) -> Result<Response, Problem> {
+    call.no_parameters()?;
+    let id = call.record_id()?;
+    let DeleteNowBody { statements, signature } = json::parse(&call.json_body().await?, &[])?;
+    let invalid =
+        |field: &str, problem: String| ServiceError::from(DraftError::new(field, problem, "use `vatra erase --now`"));
+    if !(1..=STATEMENT_ITEMS_MAX).contains(&statements.len()) {
+        return Err(invalid("statements", format!("expected 1 to {STATEMENT_ITEMS_MAX} ids from the erasure")).into());
+    }
+    let signature = hex::FromHex::from_hex(signature)
+        .map_err(|_| invalid("signature", "expected 128 hexadecimal characters".to_owned()))?;
+    call.service().erasure(id).await?;
+    call.service().delete_now(&call.caller, id, statements, signature).await?;
+    read(call).await
+}
+
+pub(crate) async fn open_deletions<S: Service>(call: Call<S>) -> Result<Response, Problem> {
+    call.no_parameters()?;
+    Ok(to_json_response(StatusCode::OK, &call.service().open_deletions()))
+}
+
+pub(crate) async fn confirm_deletions<S: Service>(call: Call<S>) -> Result<Response, Problem> {
+    call.no_parameters()?;
+    Ok(to_json_response(StatusCode::OK, &call.service().confirm_deletions(&call.caller).await?))
 }
 
 pub(crate) async fn read<S: Service>(call: Call<S>) -> Result<Response, Problem> {

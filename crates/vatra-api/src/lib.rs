@@ -63,6 +63,7 @@ mod api;
 mod auth;
 mod server;
 
+mod administration;
 mod alerts;
 mod archive;
 mod audiences;
@@ -106,6 +107,7 @@ mod parameters;
 mod pool;
 mod problem;
 
+pub use administration::Administration;
 pub use api::{Api, ApiConfig};
 pub use archive::{Archive, ArchiveEntry, ArchiveQuery, ExportedRecord};
 pub use audiences::{AudienceStatus, Preview, PreviewReader, ReaddressRequest, ReaddressResult};
@@ -121,7 +123,7 @@ pub use desk::{
     MemberProgress, MeshLink, MeshNode, MeshStatus, OnCall,
 };
 pub use doctor::{Diagnosis, Finding, IssueSeverity, RunState};
-pub use erasures::{Erasure, ErasureReceipt};
+pub use erasures::{Deletion, Erasure, ErasureReceipt, MissingEntries, OpenDeletions, SuspendedDeletion};
 pub use error::{ServiceError, ServiceErrorKind};
 pub use exercises::{ControlCommand, ExerciseStatus};
 pub use indicators::{IndicatorCursor, IndicatorPage, IndicatorsQuery, ParseIndicatorCursorError};
@@ -138,9 +140,8 @@ pub use reload::ReloadResult;
 pub use routes::{Access, Operation, ROUTES, Route};
 pub use server::{ServeError, ServerConfig, Tls, TlsFiles, serve};
 pub use service::{
-    Administration, CloseAction, CutRequest, CutTarget, HistoryItem, HistoryOp, HistoryQuery,
-    IDEMPOTENCY_KEY_BYTES_MAX, IfMatch, ListQuery, NewAlert, NewContact, OnExisting, Page, Readiness, Receipt, Roster,
-    Service, Since, ViewJson,
+    CloseAction, CutRequest, CutTarget, HistoryItem, HistoryOp, HistoryQuery, IDEMPOTENCY_KEY_BYTES_MAX, IfMatch,
+    ListQuery, NewAlert, NewContact, OnExisting, Page, Readiness, Receipt, Roster, Service, Since, ViewJson,
 };
 pub use status::{
     CutStatus, FrontierStatus, Issue, LinkState, LinkStatus, ReplicationLag, SiteGroup, SiteMember, Status, StoreState,

@@ -27,48 +27,10 @@ use crate::logs::{LogHead, LogsQuery};
 use crate::members::Reach;
 use crate::reload::ReloadResult;
 use crate::status::Status;
-use crate::{Archive, AuditEvent, Auditing, Erasure, ExerciseStatus, QuarantinedOrigin, Subscriptions};
+use crate::{Administration, Archive, Auditing, Subscriptions};
 
 /// Maximum length of an idempotency key, in bytes.
 pub const IDEMPOTENCY_KEY_BYTES_MAX: usize = 255;
-
-/// Erasure, exercise, quarantine and audit operations of a node.
-pub trait Administration {
-    /// Erases a record owned by this member. Returns once the erasure statement is durable.
-    fn erase(
-        &self,
-        caller: &Caller,
-        id: RecordId,
-        reason: String,
-    ) -> impl Future<Output = Result<(), ServiceError>> + Send;
-
-    /// Returns the progress of an erasure, or `NotFound` if the record is not erased.
-    fn erasure(&self, id: RecordId) -> impl Future<Output = Result<Erasure, ServiceError>> + Send;
-
-    /// Lists the exercises visible at `clearance`, newest first.
-    fn exercises(&self, clearance: Tlp) -> impl Future<Output = Result<Vec<ExerciseStatus>, ServiceError>> + Send;
-
-    /// Lists the origins that are in quarantine at this site.
-    fn quarantined(&self, caller: &Caller)
-    -> impl Future<Output = Result<Vec<QuarantinedOrigin>, ServiceError>> + Send;
-
-    /// Quarantines the member or node that `origin` names. Does nothing if it is in quarantine already.
-    fn quarantine(
-        &self,
-        caller: &Caller,
-        origin: &str,
-        reason: String,
-    ) -> impl Future<Output = Result<(), ServiceError>> + Send;
-
-    /// Ends the quarantine of `origin`, or returns `NotFound` if there is none.
-    fn release_origin(&self, origin: &str) -> impl Future<Output = Result<(), ServiceError>> + Send;
-
-    /// Queues an event for the audit log without blocking.
-    fn audit(&self, event: AuditEvent);
-
-    /// Waits, for a bounded time, until all queued audit events are durable.
-    fn flush_audit(&self) -> impl Future<Output = ()> + Send;
-}
 
 /// The operations that a node provides to the API. Writes return once they are durable.
 pub trait Service: Subscriptions + Administration + Auditing + Send + Sync + 'static {

@@ -45,6 +45,8 @@ pub const OWN_REVOCATIONS_BYTES_MAX: usize = 1024 * 1024;
 pub const TRUSTED_NODES_MAX: usize = 256;
 /// Maximum number of sealing key rotations retained per member. Older ones are dropped.
 pub const REKEYS_MAX: usize = 16;
+/// Grace period between hiding and deleting a record if the charter sets none, in seconds: seven days.
+pub const GRACE_SECONDS_DEFAULT: u32 = 7 * 86_400;
 /// Maximum number of groups per epoch.
 pub const GROUPS_MAX: usize = 64;
 /// Maximum length of a group name in bytes.

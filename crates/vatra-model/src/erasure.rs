@@ -3,31 +3,39 @@
 //!
 //! A member can drop only its own changes, so a node can decide whether a change may be absent even if it never
 //! received the change or cannot decrypt it. Statements are cumulative, and their arrival order does not matter.
+//!
+//! Deletion has two phases (ADR 0071). A valid statement *hides* changes at once. Their bytes are *deleted* when the
+//! statement is *due*, which each node decides by counting the charter's grace period from receipt.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, LazyLock};
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bincode::{Decode, Encode};
 use minicbor::{Decoder, Encoder};
 
 use crate::codec::{self, DecodeError};
+use crate::keys::{LABEL_DELETION, Public, Secret, SignatureBytes};
 use crate::{ChangeId, CheckedEntry, Entry, EntryHash, KeyId, LogId, MemberCode, RecordId, Seq};
 
+mod ledger;
+mod progress;
 mod pruned;
 
+pub use ledger::{ErasureLedger, HeldStatement, InvalidStatement};
+pub use progress::DeletionProgress;
 pub use pruned::Pruned;
 
 /// Maximum number of changes or ranges that a writer puts in one statement, so that it fits in a change.
 pub const STATEMENT_ITEMS_MAX: usize = 750;
-/// Maximum number of erased but not yet pruned changes per member.
-///
-/// A statement that would exceed this limit or [`RANGES_MAX`] has no effect.
+/// Maximum number of erased but not yet pruned changes per node key. A statement that would exceed it has no effect.
 pub const ERASED_MAX: usize = 16_384;
-/// Maximum number of pruned ranges per member. There is about one range for each old alert that is still active, for each
-/// old key announcement and for each closed log.
-pub const RANGES_MAX: usize = 65_536;
-/// Maximum number of checkpoint locations retained per member.
-const CHECKPOINTS_MAX: usize = 256;
+/// Maximum number of ranges in the checkpoints of one node key. A statement that would exceed it has no effect.
+///
+/// There is about one range for each old alert that is still active, for each old key announcement and for each closed
+/// log.
+pub const RANGES_MAX: usize = 131_072;
+/// Ratio of a member's limits to those of one node key. One stolen key therefore cannot block the member's other nodes.
+pub const MEMBER_LIMIT_FACTOR: usize = 4;
 /// CBOR prefix of a statement, which is encoded as the change `{0: 4, 15: bytes}`.
 const PREFIX: [u8; 4] = [0xa2, 0, 4, 15];
 
@@ -63,9 +71,49 @@ pub enum Statement {
         /// change is only a request to that member.
         changes: Vec<(ChangeRef, RecordId)>,
     },
-    /// Prunes ranges, in the format of [`Pruned::ranges`]. Each checkpoint includes the earlier ones, so that they can
-    /// be pruned too.
-    Checkpoint(Vec<(LogId, u64, u64)>),
+    /// Removes changes and whole entries.
+    Checkpoint {
+        /// The charter epoch whose retention policy the signer applied. The checkpoint is void if it sets none.
+        epoch: u64,
+        /// The pruned ranges, in the format of [`Pruned::ranges`].
+        ranges: Vec<(LogId, u64, u64)>,
+    },
+    /// Ends the grace period of erasures of the same member. It hides nothing.
+    DeleteNow {
+        /// The change ids of the erase statements.
+        statements: Vec<ChangeId>,
+        /// The result of [`authorise_deletion`].
+        signature: SignatureBytes,
+    },
+}
+
+/// Signs the authorisation for [`Statement::DeleteNow`] with the `root` key of `member`, in the federation with the
+/// founding hash `founding`.
+#[must_use]
+pub fn authorise_deletion(
+    founding: [u8; 32],
+    member: MemberCode,
+    statements: &[ChangeId],
+    root: &Secret,
+) -> SignatureBytes {
+    root.sign(LABEL_DELETION, &deletion_bytes(founding, member, statements))
+}
+
+/// Returns whether `signature` is the result of [`authorise_deletion`] with the current root key of `member`.
+#[must_use]
+pub fn is_deletion_authorised(
+    charter: &crate::charter::Charter,
+    member: MemberCode,
+    statements: &[ChangeId],
+    signature: &SignatureBytes,
+) -> bool {
+    let bytes = deletion_bytes(charter.founding_hash(), member, statements);
+    let root = charter.current().member(member).and_then(|member| Public::new(&member.root.0).ok());
+    root.is_some_and(|root| root.verify(LABEL_DELETION, &bytes, signature).is_ok())
+}
+
+fn deletion_bytes(founding: [u8; 32], member: MemberCode, statements: &[ChangeId]) -> Vec<u8> {
+    codec::encode(&(founding, member.as_str(), statements))
 }
 
 impl Statement {
@@ -100,8 +148,8 @@ pub struct DroppedChanges {
     pub erased: BTreeMap<ChangeRef, ErasedChange>,
     /// Pruned changes and entries.
     pub pruned: Pruned,
-    /// Locations of the checkpoints that have not been pruned themselves.
-    pub checkpoints: BTreeSet<ChangeRef>,
+    /// The location and the ranges of each checkpoint.
+    pub checkpoints: BTreeMap<ChangeRef, Pruned>,
 }
 
 impl DroppedChanges {
@@ -146,130 +194,31 @@ impl DroppedChanges {
 
     /// Returns the statements that a receiver needs in order to accept the entries `from..to` of a log.
     pub fn needed_for(&self, log: LogId, from: u64, to: u64) -> impl Iterator<Item = &ChangeRef> {
-        let is_pruned = self.pruned.next_touched(log, from).is_some_and(|seq| seq < to);
+        let touches = move |pruned: &Pruned| pruned.next_touched(log, from).is_some_and(|seq| seq < to);
+        let checkpoints = self.checkpoints.iter().filter(move |(_, pruned)| touches(pruned)).map(|(by, _)| by);
         let erased = self.erased_from(log, Seq(from)).take_while(move |(change, _)| change.seq.0 < to);
-        self.checkpoints.iter().filter(move |_| is_pruned).chain(erased.map(|(_, erased)| &erased.by))
+        checkpoints.chain(erased.map(|(_, erased)| &erased.by))
     }
 
     /// Returns the locations of all statements in effect.
     pub fn statements(&self) -> impl Iterator<Item = &ChangeRef> {
-        self.checkpoints.iter().chain(self.erased.values().map(|erased| &erased.by))
-    }
-
-    fn union(&self, more: &DroppedChanges) -> DroppedChanges {
-        let DroppedChanges { mut erased, mut pruned, mut checkpoints } = self.clone();
-        pruned.merge(&more.pruned);
-        erased.extend(&more.erased);
-        checkpoints.extend(&more.checkpoints);
-        let is_retained = |change: &ChangeRef| !pruned.has_change(change.log, change.seq, change.index);
-        erased.retain(|_, erased| is_retained(&erased.by));
-        let checkpoints = checkpoints.into_iter().filter(is_retained).take(CHECKPOINTS_MAX).collect();
-        DroppedChanges { erased, pruned, checkpoints }
+        self.checkpoints.keys().chain(self.erased.values().map(|erased| &erased.by))
     }
 }
 
-/// The erasures and prunings of all members. Cloning is cheap.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ErasureLedger(BTreeMap<MemberCode, Arc<DroppedChanges>>);
-
-impl ErasureLedger {
-    /// Returns the changes that `member` has dropped.
-    #[must_use]
-    pub fn for_member(&self, member: MemberCode) -> &Arc<DroppedChanges> {
-        static EMPTY: LazyLock<Arc<DroppedChanges>> = LazyLock::new(Arc::default);
-        self.0.get(&member).unwrap_or(&EMPTY)
-    }
-
-    /// Returns the members that have dropped changes, with those changes.
-    pub fn iter(&self) -> impl Iterator<Item = (MemberCode, &DroppedChanges)> {
-        self.0.iter().map(|(member, dropped)| (*member, &**dropped))
-    }
-
-    /// Returns whether no member has dropped any changes.
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
-    /// Applies the statements in an entry written by `member`, and returns whether the ledger changed.
-    ///
-    /// A new statement replaces an earlier one about the same change, because the earlier one may have been lost. A
-    /// statement from an entry that was already stored (`is_stored`) does not.
-    pub fn apply_entry(&mut self, member: MemberCode, entry: &CheckedEntry, is_stored: bool) -> bool {
-        if entry.header().key.is_some() {
-            return false;
-        }
-        let mut update = DroppedChanges::default();
-        for (index, slot) in (0..).zip(&entry.entry().changes) {
-            let Some(statement) = slot.bytes().and_then(Statement::decode) else { continue };
-            let by = ChangeRef::of(entry.entry(), &entry.hash(), index);
-            match statement {
-                Statement::Erase { changes, .. } => update
-                    .erased
-                    .extend(changes.into_iter().map(|(change, record)| (change, ErasedChange { record, by }))),
-                Statement::Checkpoint(ranges) => {
-                    ranges.into_iter().for_each(|range| update.pruned.insert(range));
-                    update.checkpoints.insert(by);
-                }
-            }
-        }
-        update.erased.retain(|change, _| !is_stored || !self.for_member(member).contains(change));
-        update != DroppedChanges::default() && self.add(member, &update)
-    }
-
-    /// Merges another copy of the ledger into this one.
-    pub fn merge(&mut self, other: &ErasureLedger) {
-        for (member, dropped) in other.iter() {
-            self.add(member, dropped);
-        }
-    }
-
-    fn add(&mut self, member: MemberCode, more: &DroppedChanges) -> bool {
-        let sum = self.for_member(member).union(more);
-        let is_accepted = sum != **self.for_member(member)
-            && sum.erased.len() <= ERASED_MAX
-            && sum.pruned.ranges().len() <= RANGES_MAX;
-        if is_accepted {
-            self.0.insert(member, Arc::new(sum));
-        }
-        is_accepted
-    }
-
-    /// Encodes the ledger for local storage.
-    ///
-    /// Each component is encoded separately to stay within the decoder's size limit.
-    #[must_use]
-    pub fn encode(&self) -> Vec<u8> {
-        let mut encoder = Encoder::new(Vec::new());
-        for (member, dropped) in self.iter() {
-            for part in [
-                codec::encode_serde(&member),
-                codec::encode(&dropped.erased),
-                codec::encode(&dropped.pruned),
-                codec::encode(&dropped.checkpoints),
-            ] {
-                encoder.bytes(&part).expect("writing to a Vec cannot fail");
-            }
-        }
-        encoder.into_writer()
-    }
-
-    /// Decodes the output of [`encode`](Self::encode).
-    ///
-    /// # Errors
-    /// Returns a [`DecodeError`] if the input is corrupt.
-    pub fn decode(bytes: &[u8]) -> Result<ErasureLedger, DecodeError> {
-        const WHAT: &str = "the erasure ledger";
-        let (mut decoder, mut ledger) = (Decoder::new(bytes), ErasureLedger::default());
-        while decoder.position() < bytes.len() {
-            let [member, erased, pruned, checkpoints] = [(); 4].map(|()| decoder.bytes().unwrap_or_default());
-            let dropped = DroppedChanges {
-                erased: codec::decode(erased, WHAT)?,
-                pruned: codec::decode(pruned, WHAT)?,
-                checkpoints: codec::decode(checkpoints, WHAT)?,
-            };
-            ledger.0.insert(codec::decode_serde(member, WHAT)?, Arc::new(dropped));
-        }
-        Ok(ledger)
-    }
+/// Appends `value` to a list for local storage. Each item is encoded separately to stay within the decoder's size limit.
+fn push_item(list: &mut Vec<u8>, value: &impl Encode) {
+    Encoder::new(list).bytes(&codec::encode(value)).expect("writing to a Vec cannot fail");
 }
+
+/// Decodes a list that was written with [`push_item`].
+fn decode_items<T: Decode<()>>(list: &[u8], what: &'static str) -> Result<Vec<T>, DecodeError> {
+    let (mut decoder, mut items) = (Decoder::new(list), Vec::new());
+    while decoder.position() < list.len() {
+        items.push(codec::decode(decoder.bytes().unwrap_or_default(), what)?);
+    }
+    Ok(items)
+}
+
+#[cfg(test)]
+mod tests;

@@ -30,6 +30,8 @@ pub const LABEL_CHARTER: &str = "vatra charter v1";
 pub const LABEL_REVOCATION: &str = "vatra revocation v1";
 /// Domain-separation label for sealing key rotations.
 pub const LABEL_REKEY: &str = "vatra rekey v1";
+/// Signature label for a member's authorisation to delete erased data immediately.
+pub const LABEL_DELETION: &str = "vatra deletion v1";
 /// Domain-separation label for the manifest and trailer of a bundle.
 pub const LABEL_BUNDLE: &str = "vatra bundle v1";
 /// Domain-separation label for receipts and frontier files.

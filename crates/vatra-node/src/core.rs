@@ -10,6 +10,7 @@ mod backlog;
 pub mod boot;
 mod calls;
 mod commit;
+mod deletion;
 mod disk;
 mod erasure;
 mod imports;
@@ -142,8 +143,8 @@ pub struct ReaderUpdate {
     pub pruned: Vec<RecordId>,
     /// New events, in stream order.
     pub events: Vec<StoredEvent>,
-    /// Whether these events include a retraction caused by a revocation. Cached earlier events are then stale.
-    pub has_retraction: bool,
+    /// The position up to which cached events are stale, because changes were retracted or hidden.
+    pub stale_to: Option<Position>,
     /// The state digest, HLC timestamp and record counts after the commit.
     pub state: StateRow,
 }

@@ -7,6 +7,7 @@
 //! something that an operator can check.
 
 mod audit;
+pub(crate) mod deletions;
 pub mod disk_wait;
 mod facts;
 mod local;
@@ -41,6 +42,7 @@ const STARTUP_GRACE_MS: u64 = 15_000;
 pub(crate) fn diagnose(facts: &Facts) -> Diagnosis {
     let mut findings = Findings::default();
     local::check(facts, &mut findings);
+    deletions::check(&facts.store.deletions, facts.identity.2, &mut findings);
     peers::check(facts, &mut findings);
     roster::check(facts, &mut findings);
     sealing::check(&facts.sealing, &mut findings);

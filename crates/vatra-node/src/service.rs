@@ -408,6 +408,7 @@ impl Service for NodeService {
             name: member.name.clone(),
             role: member.role.as_str(),
             sealing_key: hex::encode(trust.charter().sealing_key(member.code).unwrap_or(member.sealing)),
+            root_key: member.root.to_string(),
         };
         Ok(CharterStatus {
             federation: current.federation.clone(),
@@ -542,7 +543,7 @@ fn api_error(error: LocalError) -> ServiceError {
         LocalError::Ended(_) | LocalError::NoEffect | LocalError::ExternalIdTaken => ServiceErrorKind::Conflict,
         LocalError::Erased(_) | LocalError::TooManyErased | LocalError::NotSealed => ServiceErrorKind::Conflict,
         LocalError::NoSealingKey => ServiceErrorKind::Unavailable,
-        LocalError::KeyReused => ServiceErrorKind::Invalid,
+        LocalError::KeyReused | LocalError::DeletionUnauthorised => ServiceErrorKind::Invalid,
         LocalError::Stale(_) => ServiceErrorKind::Stale,
         LocalError::StoreFull => ServiceErrorKind::StoreFull,
         LocalError::StoreReadOnly(_) | LocalError::NotStored => ServiceErrorKind::Unavailable,

@@ -46,6 +46,7 @@ pub(crate) fn lab(lab: &Path, members: &[&str], first_port: u16, peers: PeerSour
         cuts: Vec::new(),
         groups: Default::default(),
         retention: None,
+        grace_seconds: None,
     };
     epoch.members.sort_by_key(|member| member.code);
     let mut signed = SignedEpoch::draft(epoch).expect("epoch is valid");

@@ -7,7 +7,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 
 use vatra_model::certificate::SignedCertificate;
 use vatra_model::charter::{Charter, LogEnd, Writer};
-use vatra_model::erasure::{ChangeRef, ErasureLedger};
+use vatra_model::erasure::{ChangeRef, DeletionProgress, ErasureLedger};
 use vatra_model::wire::LogDescriptor;
 use vatra_model::{LogId, MemberCode, NodeKey, RecordId, codec};
 use vatra_replica::{CheckedFork, LogRow};
@@ -47,6 +47,7 @@ pub struct Origins {
     /// The current charter, if it contains any cut.
     revoking_charter: RwLock<Option<Arc<Charter>>>,
     erasure_ledger: RwLock<ErasureLedger>,
+    deletion_progress: RwLock<Arc<DeletionProgress>>,
 }
 
 impl Origins {
@@ -71,6 +72,16 @@ impl Origins {
 
     pub(crate) fn replace_erasure_ledger(&self, ledger: ErasureLedger) -> ErasureLedger {
         std::mem::replace(&mut self.erasure_ledger.write().unwrap_or_else(PoisonError::into_inner), ledger)
+    }
+
+    /// Returns the progress of deletions and restorations as of the last commit.
+    pub fn deletion_progress(&self) -> Arc<DeletionProgress> {
+        self.deletion_progress.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Replaces the progress of deletions and restorations. Call this once its row is durable.
+    pub fn set_deletion_progress(&self, progress: DeletionProgress) {
+        *self.deletion_progress.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(progress);
     }
 
     /// Masks the record ID of a sealed change for use in a statement. Applying the mask again unmasks the ID.

@@ -11,6 +11,7 @@ mod erasure;
 mod notices;
 mod parts;
 mod record_state;
+mod restoration;
 mod retraction;
 mod round;
 mod rows;
@@ -23,7 +24,7 @@ use std::time::{Duration, Instant};
 
 use vatra_model::change::record_id;
 use vatra_model::charter::Charter;
-use vatra_model::erasure::ErasureLedger;
+use vatra_model::erasure::{DeletionProgress, ErasureLedger};
 use vatra_model::fork::stray_log;
 use vatra_model::pack::Packer;
 use vatra_model::view::Summary;
@@ -49,6 +50,7 @@ use crate::rows::{IncarnationRow, StateRow, stored_state};
 use crate::strays::{self, stray_row};
 use crate::views::{DecodedEntry, Views};
 
+pub use restoration::is_in_grace_period;
 pub use retraction::revoked_log_ends;
 use retraction::{RETRACTED_MAX, RetractionProgress};
 use round::Round;
@@ -107,6 +109,8 @@ pub struct ProjectedChunk {
     pub pruned: Vec<RecordId>,
     /// The complete set of erased and pruned changes, if the batch contains new statements.
     erasure_ledger: Option<ErasureLedger>,
+    /// The progress of deletions and restorations, if this chunk changed it.
+    deletion_progress: Option<DeletionProgress>,
     /// The erasure step that this chunk performed, and the step that continues it, if any.
     erasure_step: Option<(ErasureStep, Option<ErasureStep>)>,
     /// The earliest expiry above the watermark that this chunk added.
@@ -210,6 +214,7 @@ impl Projector {
         projector.backlog = pending::load_backlog(&snapshot)?;
         projector.expiry.watermark = expiry::watermark(&snapshot)?;
         projector.apply_charter(charter, &snapshot)?;
+        projector.views.origins.set_deletion_progress(crate::rows::stored_deletion_progress(reader)?);
         projector.apply_statements(crate::rows::stored_erasure_ledger(reader)?);
         Ok(projector)
     }
@@ -292,6 +297,7 @@ impl Projector {
         let snapshot = self.views.reader.snapshot()?;
         let mut round = Round::new(self.views.clone(), snapshot, batch, from, me, next, &self.state, skipped);
         (round.now, round.watermark) = (now, self.expiry.watermark);
+        round.ledger = batch.removals.clone().unwrap_or_else(|| self.views.origins.erasure_ledger());
         self.views.origins.add(batch.logs.iter().map(|(log, row)| (log, row)));
         self.views.origins.set_forks(&batch.forks);
         self.views.origins.keys.clear_staged();
@@ -300,10 +306,12 @@ impl Projector {
             self.removal_work.retraction.awaits_charter = true;
             self.apply_charter(&charter, &round.snapshot)?;
         }
+        self.plan_restoration(&mut round);
         self.retract(&mut round)?;
         self.process_backlog(&mut round)?;
         if batch.entries.is_empty() {
             self.unseal_next(&mut round)?;
+            self.restore_next(&mut round)?;
             // Retractions come first, so that a void record is not also reported as ended.
             let retraction = &self.removal_work.retraction;
             if round.records.is_empty() && !retraction.has_work() && !retraction.awaits_charter {
@@ -374,6 +382,7 @@ impl Projector {
     pub fn has_due_work(&self) -> bool {
         !self.backlog.is_empty()
             || self.unsealing.has_due_work()
+            || !self.views.origins.deletion_progress().restoring.is_empty()
             || ((self.removal_work.retraction.has_work() || self.removal_work.departures.is_some())
                 && !self.removal_work.retraction.awaits_charter)
     }
@@ -383,6 +392,9 @@ impl Projector {
         let hash = checked.hash();
         let origin =
             self.views.origins.get(&header.log).context("accepted entry belongs to a log without a descriptor")?;
+        if !self.accept_missing_entry(round, checked)? {
+            return Ok(());
+        }
         let skip_reason = self.begin_entry(round, &origin, hash);
         let bytes = pack_entry(&mut self.packer, checked.entry());
         round.bytes += bytes.len();
@@ -392,7 +404,8 @@ impl Projector {
         let decoded = Arc::new(DecodedEntry { entry: checked.entry().clone(), hash, stored, origin });
         // If a corrupt row exists for this entry, its changes were applied when that row was written.
         let is_corrupt = || matches!(round.snapshot.entry(stored, header.seq), Err(ReadError::Corrupt(_)));
-        let is_repair = round.batch.repaired.contains(&hash) || (is_corrupt() && was_applied(round, &decoded));
+        let is_repair = round.batch.repaired.contains(&hash)
+            || (is_corrupt() && !round.batch.refetched.contains(&hash) && was_applied(round, &decoded));
         if is_stray {
             round.out.commit.strays.push(stray_row(header.log, header.seq, hash, header.prev));
         }
@@ -402,6 +415,9 @@ impl Projector {
         }
         if is_repair && !self.views.is_past_end(&decoded) {
             return round.restore_entry(round.entries.len() - 1);
+        }
+        if round.batch.refetched.contains(&hash) {
+            return self.restore_changes(round, skip_reason);
         }
         self.project_changes(round, skip_reason)
     }

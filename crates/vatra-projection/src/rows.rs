@@ -1,6 +1,6 @@
 //! Meta rows that are updated by commits or at startup.
 
-use vatra_model::erasure::ErasureLedger;
+use vatra_model::erasure::{DeletionProgress, ErasureLedger};
 use vatra_model::{Hlc, Incarnation, WallMs, codec};
 use vatra_store::{MetaKey, Reader};
 
@@ -51,6 +51,14 @@ pub const ERASURE_LEDGER: MetaKey = MetaKey::new("forgotten");
 /// Reads the set of changes that members have erased and pruned.
 pub fn stored_erasure_ledger(reader: &Reader) -> Result<ErasureLedger> {
     Ok(ErasureLedger::decode(&reader.meta(ERASURE_LEDGER)?.unwrap_or_default())?)
+}
+
+/// Meta key of the [`DeletionProgress`].
+pub const DELETION_PROGRESS: MetaKey = MetaKey::new("deletion progress");
+
+/// Reads the progress of deletions and restorations.
+pub fn stored_deletion_progress(reader: &Reader) -> Result<DeletionProgress> {
+    Ok(DeletionProgress::decode(&reader.meta(DELETION_PROGRESS)?.unwrap_or_default())?)
 }
 
 /// Reads the number of changes dropped since the last compaction, or `u64::MAX` if any of them was erased.

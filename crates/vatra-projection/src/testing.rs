@@ -294,6 +294,7 @@ pub fn revoking_charter(writer: u8, last: Option<&CheckedEntry>) -> Charter {
         cuts: Vec::new(),
         groups: Default::default(),
         retention: None,
+        grace_seconds: None,
     };
     Charter::from_first_epoch(sign_by_both(epoch)).expect("both members should have signed")
 }

@@ -324,6 +324,18 @@ impl Views {
         read(change.log).or_else(stray).filter(|entry| !self.is_past_end(entry))
     }
 
+    /// Returns the readable entries at `seq` in every branch of `log`. The entry that is not a stray comes last.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read.
+    pub fn branches(&self, snapshot: &Snapshot, log: LogId, seq: Seq) -> Result<Vec<Arc<DecodedEntry>>> {
+        let is_forked = self.origins.forks().get(&log).is_some_and(|fork_seq| seq.0 >= *fork_seq);
+        let strays = if is_forked { snapshot.strays(log, PageLimits::rows(STRAYS_MAX))?.rows } else { Vec::new() };
+        let strays = strays.iter().filter(|stray| stray.seq == seq).map(|stray| stray_log(log, stray.hash));
+        let read = strays.chain([log]).map(|stored| self.entry(snapshot, stored, seq));
+        read.filter(|entry| entry.as_ref().err().is_none_or(ProjectionError::is_io)).collect()
+    }
+
     fn cached_entry(&self, log: LogId, seq: Seq) -> Option<Arc<DecodedEntry>> {
         let entries = lock(&self.entries);
         entries.iter().find(|cached| cached.stored == log && cached.entry.header.seq == seq).cloned()
@@ -369,7 +381,11 @@ impl Views {
         if row.is_notice() && !is_retraction && !has_position(snapshot, row.record)? {
             return Ok(None);
         }
-        let decoded = self.entry(snapshot, row.log, row.seq)?;
+        let decoded = match self.entry(snapshot, row.log, row.seq) {
+            // A notice is deleted shortly after the entry that it refers to.
+            Err(_) if row.is_notice() && self.is_pruned(&crate::pending::ChangeLocation::of(row)) => return Ok(None),
+            read => read?,
+        };
         // A notice is local to this store and stays valid even if the change that it refers to is revoked.
         let is_void = !is_retraction && !row.is_notice() && self.is_past_end(&decoded);
         if is_void && row.before.is_none() {

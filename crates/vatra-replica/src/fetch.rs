@@ -1,12 +1,14 @@
 //! Catch-up (anti-entropy): tracks missing entries and requests them from peers.
 //!
-//! An entry can be missing because it was never received (`planner`), because its stored copy is corrupt (`repair`), or
-//! because it arrived while the store could not be written (`unsaved`). See docs/reference/protocol.md, section 7.4.
+//! An entry can be missing because it was never received (`planner`), because its stored copy is corrupt (`repair`),
+//! because it arrived while the store could not be written (`unsaved`), or because it was deleted under a statement that
+//! is now void (`refetch`). See docs/reference/protocol.md, section 7.4.
 
 mod lag;
 mod planner;
 mod ranges;
 mod rate;
+mod refetch;
 mod rejected_logs;
 mod repair;
 mod responses;
@@ -46,6 +48,7 @@ pub(crate) struct Fetch {
     pub(crate) rates: IngestRates,
     /// Corrupt entries awaiting repair.
     pub(crate) repair: Repair,
+    pub(crate) refetch: refetch::Refetch,
     unsaved: Unsaved,
 }
 

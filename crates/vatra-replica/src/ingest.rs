@@ -153,6 +153,20 @@ impl Replica {
             return Ok(InsertOutcome::Repair);
         }
         let header = *entry.header();
+        if let Some(state) = self.logs.get(&header.log) {
+            let is_complete = state.removals.permits_omissions(entry);
+            if self.fetch.refetch.is_wanted(state, entry) {
+                // A peer that has deleted the same bytes sends an incomplete copy, which is not misbehaviour.
+                if !is_complete {
+                    return Ok(InsertOutcome::Duplicate);
+                }
+                self.writes.stage(entry.clone(), source, Placement::Refetch);
+                return Ok(InsertOutcome::Repair);
+            }
+            if !is_complete && !state.contains(header.seq.0) && state.member() == self.identity.member() {
+                self.logs.record_omissions(entry);
+            }
+        }
         let before = accepted_height(self.logs.get(&header.log));
         let accepted = self.logs.insert(entry)?;
         self.fetch.log_changed(header.log);

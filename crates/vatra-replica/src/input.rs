@@ -93,6 +93,16 @@ pub enum Input {
     /// Stored entries have become unreadable. The replica fetches them again and leaves its advertised heights
     /// unchanged.
     Corrupt { log: LogId, seqs: Vec<Seq> },
+    /// Changes the local state of statements. The next batch stores the result.
+    UpdateStatements {
+        /// Statements whose grace period has ended.
+        due: BTreeSet<vatra_model::ChangeId>,
+        /// Statements to forget, because their entries are lost and equal statements have been signed.
+        replaced: BTreeSet<vatra_model::ChangeId>,
+    },
+    /// Sets the entries whose deleted bytes are needed again, and requests some of them from every peer. Advertised
+    /// heights do not change.
+    Refetch { missing: vatra_model::erasure::Pruned },
     /// Time has passed. The driver must deliver an input no later than [`crate::Replica::deadline`].
     Tick,
 }
@@ -200,6 +210,9 @@ pub struct Batch {
     pub strays: BTreeSet<EntryHash>,
     /// Hashes of the entries that replace corrupt copies. Only their rows are rewritten.
     pub repaired: BTreeSet<EntryHash>,
+    /// Hashes of the entries that were received for [`Input::Refetch`]. Each must be compared with the stored hash
+    /// chain, and skipped if it conflicts or is no longer missing.
+    pub refetched: BTreeSet<EntryHash>,
     /// Newly proved forks. Records with entries at or after a fork point are marked as forked from now on.
     pub forks: Vec<CheckedFork>,
     /// Rows of the logs whose contiguous height or descriptor changed.
@@ -232,6 +245,8 @@ pub enum Event {
         peer: Option<NodeKey>,
         reject: Reject,
     },
+    /// An erasure or pruning statement has no effect. Its entry is stored nevertheless.
+    InvalidStatement { log: LogId, seq: Seq, reason: vatra_model::erasure::InvalidStatement },
     /// The origin of a log was proved to have equivocated. The trunk of the log ends before `seq`.
     Forked { log: LogId, seq: u64 },
     /// A stored entry is unreadable and will be fetched again.

@@ -65,6 +65,7 @@
 //!     cuts: Vec::new(),
 //!     groups: Default::default(),
 //!     retention: None,
+//!     grace_seconds: None,
 //! })
 //! .unwrap();
 //! epoch.sign(&root);

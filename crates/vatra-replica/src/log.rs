@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use bincode::{Decode, Encode};
 use vatra_model::charter::MemberRole;
-use vatra_model::erasure::{DroppedChanges, ErasureLedger};
+use vatra_model::erasure::{ChangeRef, DroppedChanges, ErasureLedger};
 use vatra_model::wire::LogDescriptor;
 use vatra_model::{CheckedEntry, EntryHash, Frontier, Head, LogId, MemberCode, NodeKey, Seq, SignedHeader};
 
@@ -96,6 +96,10 @@ pub(crate) struct Logs {
     removals: ErasureLedger,
     /// Whether `removals` has changed since it was last added to a batch.
     has_new_statements: bool,
+    /// Fully pruned logs whose bytes are not deleted yet. They are reinstated if the checkpoint becomes void.
+    dormant: BTreeMap<LogId, LogState>,
+    /// Changes of this node's member that peers omitted from entries without a valid statement.
+    omitted: BTreeSet<ChangeRef>,
 }
 
 impl LogState {

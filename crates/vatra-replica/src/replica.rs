@@ -187,6 +187,8 @@ impl Replica {
                 }
             }
             Input::Corrupt { log, seqs } => self.fetcher().handle_corruption(now, log, &seqs, effects),
+            Input::UpdateStatements { due, replaced } => self.update_statements(&due, &replaced, effects),
+            Input::Refetch { missing } => self.fetcher().refetch(now, missing, effects),
             Input::Tick => {}
         }
         self.run_timers(now, effects);

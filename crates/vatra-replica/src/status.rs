@@ -33,6 +33,8 @@ pub struct ReplicaStatus {
     pub behind: BTreeMap<MemberCode, MemberLag>,
     /// The known logs, sorted by ID.
     pub logs: Vec<LogStatus>,
+    /// The fully pruned logs whose bytes are not deleted yet. A revocation can bring them back.
+    pub dormant_logs: Vec<LogStatus>,
     /// Number of peers' logs that this node rejected, because they exceed a quota or cannot contain valid entries.
     pub rejected_logs: usize,
     /// Number of corrupt entries awaiting repair.
@@ -147,7 +149,8 @@ impl Replica {
             links: self.links(),
             nodes: self.nodes(),
             behind: self.behind(now),
-            logs: self.log_statuses(),
+            logs: Self::log_statuses(self.logs.iter()),
+            dormant_logs: Self::log_statuses(self.logs.dormant()),
             rejected_logs: self.fetch.rejected_count(),
             corrupt: self.fetch.repair.len(),
         }
@@ -240,7 +243,7 @@ impl Replica {
         lags
     }
 
-    fn log_statuses(&self) -> Vec<LogStatus> {
+    fn log_statuses<'l>(logs: impl Iterator<Item = (&'l LogId, &'l crate::log::LogState)>) -> Vec<LogStatus> {
         let status = |(log, state): (&LogId, &crate::log::LogState)| LogStatus {
             log: *log,
             origin: state.origin(),
@@ -250,7 +253,7 @@ impl Replica {
             forked: state.fork.as_ref().map(|fork| fork.seq),
             strays: state.fork.as_ref().map_or(0, crate::log::Fork::stray_count),
         };
-        self.logs.iter().map(status).collect()
+        logs.map(status).collect()
     }
 
     /// Returns the nodes that are known to have an entry, based on the heights and flash entries that they advertised.

@@ -53,6 +53,8 @@ pub(crate) enum Placement {
     Stray,
     /// At its sequence number, replacing a corrupt copy.
     Repair,
+    /// At its sequence number, supplying bytes that were deleted under a statement that is now void.
+    Refetch,
 }
 
 /// A batch that the driver is writing.
@@ -160,6 +162,7 @@ impl Replica {
             staged.iter().filter(move |staged| staged.placement == placement).map(|staged| staged.entry.hash())
         };
         let (strays, repaired) = (hashes_of(Placement::Stray).collect(), hashes_of(Placement::Repair).collect());
+        let refetched = hashes_of(Placement::Refetch).collect();
         let identity = &self.identity;
         let incarnation = writes.incarnation.take().map(|reason| (identity.incarnation(), identity.opened(), reason));
         let is_just_signed = !staged.is_empty() && staged.iter().all(|staged| staged.source == EntrySource::Local);
@@ -173,6 +176,7 @@ impl Replica {
             is_just_signed,
             strays,
             repaired,
+            refetched,
             forks,
             logs,
             charter,
@@ -212,7 +216,9 @@ impl Replica {
                 locations: publication.locations,
             });
         }
-        let is_apart = |hash| done.batch.strays.contains(&hash) || done.batch.repaired.contains(&hash);
+        let is_apart = |hash| {
+            [&done.batch.strays, &done.batch.repaired, &done.batch.refetched].iter().any(|set| set.contains(&hash))
+        };
         // A revocation that arrived during the write may have invalidated the entry.
         let is_spread = |entry: &CheckedEntry| !is_apart(entry.hash()) && self.logs.covers(entry);
         let spread = done.batch.entries.iter().zip(&done.source).filter(|(entry, _)| is_spread(entry));

@@ -174,6 +174,8 @@ pub enum Command {
     Read { name: String },
     /// Merges state from an earlier group or from a node's own copy. The newer version of each item wins.
     Merge(Box<SiteState>),
+    /// Releases the claim on an erased alert and removes the claimant's name from it.
+    EraseClaim { alert: RecordId },
 }
 
 /// The result of applying a [`Command`].
@@ -254,6 +256,10 @@ impl SiteState {
             Command::Claim { alert, by, node, at, takes_over } => {
                 return self.apply_claim(alert, by, node, at, takes_over);
             }
+            Command::EraseClaim { alert } => match self.claims.get_mut(&alert) {
+                Some(claim) => (claim.is_released, claim.by) = (true, String::new()),
+                None => return Outcome::Stale,
+            },
             Command::Release { alert, token } => {
                 match self.claims.get_mut(&alert).filter(|claim| claim.token == token && !claim.is_released) {
                     Some(claim) => claim.is_released = true,

@@ -180,7 +180,7 @@ fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Sink(command) => sink::run(command, &target.connect()?, &mut out)?,
         Command::Inbox(command) => inbox::run(command, &target.connect()?, &mut out)?,
         Command::Exercise(command) => exercise::run(command, &target, &mut out)?,
-        Command::Erase(args) => erase::run(args, &target.connect()?, &mut out)?,
+        Command::Erase(args) => erase::run(args, &target, &mut out)?,
         Command::Audit(command) => audit::run(command, &target, &mut out)?,
         Command::Status => status::status(&target, &mut out)?,
         Command::Doctor(args) => doctor::run(&args, &target, &mut out)?,

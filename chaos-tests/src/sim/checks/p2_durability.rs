@@ -50,7 +50,7 @@ fn frontiers_within_round(node: &Node) -> Vec<Frontier> {
 pub fn in_message(node: &Node, message: &Message) -> Option<String> {
     let disk = node.disk.durable();
     let early = |log: &LogId, height: u64| {
-        (!disk.reaches(log, height))
+        (!disk.reaches(log, height) && !disk.reaches_after_refetch(log, height))
             .then(|| format!("{log} up to height {height}, durable height is {}", disk.height(log)))
     };
     // On a metered link, beacons and pulses are delayed after signing. A fork proved in the meantime shortens the log

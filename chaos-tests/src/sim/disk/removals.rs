@@ -25,6 +25,8 @@ pub(super) struct Removals {
     hidden: BTreeSet<ChangeId>,
     /// The entries of which a change has ever been hidden, and whose bytes the node may therefore have deleted.
     touched: BTreeSet<EntryHash>,
+    /// Everything that a checkpoint has ever pruned, even if it is void now.
+    ever_pruned: Pruned,
 }
 
 impl Image {
@@ -50,6 +52,17 @@ impl Image {
     #[must_use]
     pub fn is_pruned(&self, log: &LogId, seq: u64) -> bool {
         self.next_kept(log, seq) > seq
+    }
+
+    /// Returns whether every entry below `height` is stored or was pruned by a checkpoint that is void now.
+    ///
+    /// A node keeps its height while it fetches such entries again.
+    #[must_use]
+    pub fn reaches_after_refetch(&self, log: &LogId, height: u64) -> bool {
+        let is_awaited = |seq| self.removals.ever_pruned.has_entry(*log, seq) && !self.is_pruned(log, seq);
+        let first = self.next_kept(log, self.height(log));
+        is_awaited(first)
+            && (first..height).all(|seq| self.has_seq(log, seq) || self.removals.ever_pruned.has_entry(*log, seq))
     }
 
     /// Returns the first sequence number of `log` at or after `seq` that is not pruned as a whole.
@@ -78,7 +91,7 @@ impl Image {
     pub(super) fn mark_hidden(&mut self, entry: &CheckedEntry) {
         let (log, seq) = (entry.header().log, entry.header().seq);
         let Some(writer) = self.origins.get(&log) else { return };
-        let Removals { ledger, hidden, touched } = &mut self.removals;
+        let Removals { ledger, hidden, touched, .. } = &mut self.removals;
         let dropped = ledger.for_member(writer.member);
         if !dropped.touches(log, seq) {
             return;
@@ -99,6 +112,7 @@ impl Disk {
         if image.removals.ledger == ledger {
             return false;
         }
+        ledger.iter().for_each(|(_, dropped)| image.removals.ever_pruned.merge(&dropped.pruned));
         image.removals.ledger = ledger;
         let before = std::mem::take(&mut image.removals.hidden);
         let all = image.all();

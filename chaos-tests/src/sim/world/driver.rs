@@ -226,6 +226,8 @@ impl World {
                     self.monitor.recoveries[index].acknowledge();
                     let (log, seq, node) = (receipt.log, receipt.seq, &mut self.nodes[index]);
                     match node.disk.durable().hash(log, seq.0) {
+                        // A confirmation of deletions that signs nothing refers to no entry.
+                        _ if !receipt.changed && receipt.position.0 == 0 => {}
                         Some(hash) => drop(node.acknowledged.insert((log, seq.0, hash))),
                         None => {
                             self.violations

@@ -19,7 +19,7 @@ use crate::bundles::{BUNDLE_TYPE, BundleLine, ENTRIES_HEADER, RECEIPT_TYPE};
 use crate::claims::{Claim, ClaimBody, ClaimReleaseResult, Claims};
 use crate::desk::{CharterStatus, DutyReport, Me, MeshStatus};
 use crate::doctor::Diagnosis;
-use crate::erasures::{EraseBody, Erasure};
+use crate::erasures::{DeleteNowBody, EraseBody, Erasure, OpenDeletions};
 use crate::exercises::{ControlCommand, ExerciseStatus, Exercises, StartBody};
 use crate::inbox::{Drafts, RejectBody, ReleaseBody, Submission, Submissions};
 use crate::indicators::{IndicatorCursorText, IndicatorPage};
@@ -223,6 +223,8 @@ impl OperationSpec {
                 self.ok_json::<NamedSubscription>(schemas)
             }
             Operation::Erase => self.request_and_response::<EraseBody, Erasure>(schemas),
+            Operation::DeleteNow => self.request_and_response::<DeleteNowBody, Erasure>(schemas),
+            Operation::ListDeletions | Operation::ConfirmDeletions => self.ok_json::<OpenDeletions>(schemas),
             Operation::ReadErasure => self.ok_json::<Erasure>(schemas),
             Operation::ListExercises => self.ok_json::<Exercises>(schemas),
             Operation::StartExercise => self.request_and_response::<StartBody, ExerciseStatus>(schemas),

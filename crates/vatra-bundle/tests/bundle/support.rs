@@ -61,6 +61,7 @@ fn epoch(number: u64, previous: [u8; 32], members: u8) -> CharterEpoch {
         cuts: Vec::new(),
         groups: Default::default(),
         retention: None,
+        grace_seconds: None,
     }
 }
 

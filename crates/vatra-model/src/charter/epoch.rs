@@ -88,6 +88,8 @@ pub struct CharterEpoch {
     pub groups: BTreeMap<String, Audience>,
     /// Retention policy. If `None`, alerts are never pruned.
     pub retention: Option<Retention>,
+    /// Time for which nodes keep the bytes of erased and pruned records, in seconds. `None` selects the default.
+    pub grace_seconds: Option<u32>,
 }
 
 /// Retention policy for alerts that have ended or expired.
@@ -200,6 +202,12 @@ impl CharterEpoch {
         self.members.iter().filter(|member| member.role == MemberRole::Member)
     }
 
+    /// Returns the grace period between hiding and deleting a record, in milliseconds.
+    #[must_use]
+    pub fn grace_ms(&self) -> u64 {
+        u64::from(self.grace_seconds.unwrap_or(super::GRACE_SECONDS_DEFAULT)) * 1_000
+    }
+
     /// Returns the member with this code, if any.
     #[must_use]
     pub fn member(&self, code: MemberCode) -> Option<&CharterMember> {
@@ -210,8 +218,10 @@ impl CharterEpoch {
         let mut bytes = Vec::with_capacity(1024);
         let mut e = Encoder::new(&mut bytes);
         let written: Result<_, minicbor::encode::Error<std::convert::Infallible>> = (|| {
-            let has_groups = !self.groups.is_empty() || self.retention.is_some();
-            e.array(5 + u64::from(has_groups) + u64::from(self.retention.is_some()))?
+            let has_grace = self.grace_seconds.is_some();
+            let has_retention = self.retention.is_some() || has_grace;
+            let has_groups = !self.groups.is_empty() || has_retention;
+            e.array(5 + u64::from(has_groups) + u64::from(has_retention) + u64::from(has_grace))?
                 .u64(self.epoch)?
                 .bytes(&self.previous)?
                 .str(&self.federation)?;
@@ -240,6 +250,11 @@ impl CharterEpoch {
                 for code in waived {
                     e.str(code.as_str())?;
                 }
+            } else if has_retention {
+                e.null()?;
+            }
+            if let Some(seconds) = self.grace_seconds {
+                e.u32(seconds)?;
             }
             Ok(())
         })();
@@ -249,7 +264,7 @@ impl CharterEpoch {
 
     fn decode(bytes: &[u8]) -> Result<CharterEpoch, CharterError> {
         let mut d = Decoder::new(bytes);
-        let items = cbor::array(&mut d, "epoch", 7)?;
+        let items = cbor::array(&mut d, "epoch", 8)?;
         let epoch = cbor::unsigned(&mut d, "epoch number")?;
         let previous = cbor::fixed(&mut d, "previous epoch")?;
         let federation = cbor::text(&mut d, "federation", CHARTER_NAME_BYTES_MAX)?.to_owned();
@@ -267,14 +282,18 @@ impl CharterEpoch {
         }
         let groups = match items {
             5 => BTreeMap::new(),
-            6 | 7 => decode_groups(&mut d)?,
+            6..=8 => decode_groups(&mut d)?,
             _ => return Err(CharterError::Malformed { what: "epoch" }),
         };
-        let retention = (items == 7).then(|| decode_retention(&mut d)).transpose()?;
+        let is_null = items == 8 && d.probe().null().is_ok() && d.null().is_ok();
+        let retention = (items >= 7 && !is_null).then(|| decode_retention(&mut d)).transpose()?;
+        let grace_seconds =
+            (items == 8).then(|| d.u32()).transpose().map_err(|_| CharterError::Malformed { what: "grace period" })?;
         if d.position() != bytes.len() {
             return Err(CharterError::Malformed { what: "trailing bytes" });
         }
-        let epoch = CharterEpoch { epoch, previous, federation, members, revocations, cuts, groups, retention };
+        let epoch =
+            CharterEpoch { epoch, previous, federation, members, revocations, cuts, groups, retention, grace_seconds };
         epoch.check()?;
         Ok(epoch)
     }

@@ -36,6 +36,7 @@ fn founding() -> CharterEpoch {
         cuts: Vec::new(),
         groups: Default::default(),
         retention: None,
+        grace_seconds: None,
     }
 }
 

@@ -17,7 +17,54 @@ fn point(seq: u64, index: u64) -> u64 {
     seq.saturating_mul(POINTS).saturating_add(index)
 }
 
+impl FromIterator<(LogId, u64, u64)> for Pruned {
+    fn from_iter<I: IntoIterator<Item = (LogId, u64, u64)>>(ranges: I) -> Pruned {
+        let mut pruned = Pruned::default();
+        ranges.into_iter().for_each(|range| pruned.insert(range));
+        pruned
+    }
+}
+
 impl Pruned {
+    /// Returns whether the set has no points.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns, for each range, the half-open range of the entries that it touches.
+    pub fn entry_ranges(&self) -> impl Iterator<Item = (LogId, u64, u64)> {
+        self.ranges().map(|(log, from, to)| (log, from / POINTS, to.div_ceil(POINTS)))
+    }
+
+    /// Adds all points of the entries `from..to`.
+    pub fn insert_entries(&mut self, log: LogId, from: u64, to: u64) {
+        self.insert((log, point(from, 0), point(to, 0)));
+    }
+
+    /// Removes all points of the entries `from..to`.
+    pub fn remove_entries(&mut self, log: LogId, from: u64, to: u64) {
+        self.remove((log, point(from, 0), point(to, 0)));
+    }
+
+    /// Returns the points that are not in `other`.
+    #[must_use]
+    pub fn without(&self, other: &Pruned) -> Pruned {
+        let mut rest = self.clone();
+        other.ranges().for_each(|range| rest.remove(range));
+        rest
+    }
+
+    fn remove(&mut self, (log, from, to): (LogId, u64, u64)) {
+        while from < to
+            && let Some((&key, &end)) = self.0.range((log, 0)..(log, to)).next_back().filter(|(_, end)| **end > from)
+        {
+            self.0.remove(&key);
+            self.0.extend((key.1 < from).then_some((key, from)));
+            self.0.extend((to < end).then_some(((log, to), end)));
+        }
+    }
+
     /// Returns each range as `(log, first point, exclusive end point)`.
     pub fn ranges(&self) -> impl ExactSizeIterator<Item = (LogId, u64, u64)> {
         self.0.iter().map(|((log, from), to)| (*log, *from, *to))
@@ -125,6 +172,15 @@ mod tests {
     use super::*;
 
     proptest! {
+        #[test]
+        fn difference_keeps_exactly_the_other_points(sets in prop::array::uniform2(prop::collection::vec((0..60_u64, 0..9_u64), 0..8))) {
+            let log = LogId([1; 16]);
+            let [one, other] = sets.map(|set| Pruned::from_iter(set.into_iter().map(|(from, length)| (log, from, from + length))));
+            let has = |set: &Pruned, point| set.range_containing(log, point).is_some();
+            let expected = (0..70).filter(|point| has(&one, *point) && !has(&other, *point));
+            prop_assert_eq!(one.without(&other), Pruned::from_iter(expected.map(|point| (log, point, point + 1))));
+        }
+
         #[test]
         fn ranges_form_order_independent_union(ranges in prop::collection::vec((0..40_u64, 0..9_u64), 0..12), from in 0..12_u64) {
             let log = LogId([1; 16]);

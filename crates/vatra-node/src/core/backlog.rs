@@ -13,6 +13,7 @@ use vatra_projection::pending::ChangeLocation;
 use vatra_projection::quarantine;
 use vatra_replica::{Batch, Now};
 
+use super::deletion::DeletionState;
 use super::erasure::ErasureState;
 use super::origin_quarantine::OriginQuarantine;
 use super::pruning::Pruning;
@@ -31,6 +32,7 @@ pub(super) struct Backlog {
     /// Stream position up to which pending events have been re-emitted, or `None` if no event is known to be pending.
     pub(super) reemit_cursor: Option<Position>,
     pub(super) erasure: ErasureState,
+    pub(super) deletion: DeletionState,
     pub(super) pruning: Pruning,
     pub(super) origin_quarantine: OriginQuarantine,
 }
@@ -42,6 +44,7 @@ impl Default for Backlog {
             must_abandon_log: false,
             reemit_cursor: Some(Position(0)),
             erasure: ErasureState::default(),
+            deletion: DeletionState::default(),
             pruning: Pruning::default(),
             origin_quarantine: OriginQuarantine::default(),
         }
@@ -60,6 +63,8 @@ impl NodeCore {
         let steps: [(&str, Step); _] = [
             ("remove erased and pruned records", NodeCore::continue_removal),
             ("process erasure requests for this member", NodeCore::erase_own_contributions),
+            ("end grace periods", NodeCore::end_grace_periods),
+            ("refetch deleted entries", NodeCore::refetch_missing),
             ("scan for alerts to prune", NodeCore::continue_pruning),
             ("retry quarantined entries", NodeCore::retry_quarantined),
             ("apply pending changes", NodeCore::continue_projection),
@@ -91,6 +96,7 @@ impl NodeCore {
             .chain(has_work.then_some(now.mono))
             .chain(self.projector.next_trial_at().map(|at| at.max(now.mono)))
             .chain(self.removal_deadline())
+            .chain(self.deletion_deadline())
             .chain(self.pruning_deadline())
             .min()?;
         Some(self.backlog.retry_at.map_or(due, |until| due.max(until)))

@@ -216,7 +216,11 @@ impl NodeCore {
             self.calls.deferred.push((call, index, op));
             return;
         }
-        let outcome = self.evaluate_op(now, snapshot, record, op, call);
+        let outcome = match op {
+            // An observer may resume its own deletions too.
+            LocalOp::ConfirmDeletions => self.confirm_deletions(snapshot),
+            op => self.evaluate_op(now, snapshot, record, op, call),
+        };
         let result = match outcome {
             Ok(Outcome::Writes(writes)) => self.submit_writes(now, (call, index), record, writes, effects),
             Ok(Outcome::MissingParts(receipt, writes)) => {
@@ -339,6 +343,9 @@ impl NodeCore {
         }
         let unreadable = |error: ProjectionError| LocalError::Unreadable(format!("{error:#}"));
         let options = &self.calls.pending.get(&call).ok_or(LocalError::NotFound(record))?.options;
+        if let LocalOp::DeleteNow { statements, signature, .. } = op {
+            return self.delete_now(record, statements, signature);
+        }
         if let LocalOp::Create { .. } | LocalOp::Upsert { .. } = op {
             if self.backlog.erasure.own.contains(&record) {
                 return Err(LocalError::Erased(record));

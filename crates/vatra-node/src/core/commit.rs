@@ -142,7 +142,7 @@ impl NodeCore {
     }
 
     /// Returns the error to report for a change that was not stored.
-    fn write_error(&self) -> LocalError {
+    pub(super) fn write_error(&self) -> LocalError {
         match self.health() {
             Health::ReadOnly { reason, .. } => LocalError::read_only(reason),
             Health::Writable => LocalError::NotStored,
@@ -158,14 +158,16 @@ impl NodeCore {
         if projected.has_retractions() {
             self.projector.views.clear_item_cache();
         }
+        let is_stale = !projected.commit.deleted.stream.is_empty()
+            || projected.events.iter().any(|event| event.event_type.is_retraction());
+        let before = projected.events.first().map_or(self.last_position(), |first| Position(first.position.0 - 1));
         let ProjectedChunk { list_updates: noted, hidden, pruned, events, state, positions, .. } = projected;
-        let has_retraction = events.iter().any(|event| event.event_type.is_retraction());
         self.outputs.push(Output::Readers(ReaderUpdate {
             summaries: noted,
             hidden,
             pruned,
             events,
-            has_retraction,
+            stale_to: is_stale.then_some(before),
             state,
         }));
         positions

@@ -1,20 +1,21 @@
 //! Erasure of records.
 //!
-//! A record's owner signs an erase statement, and every other member then signs one for its own changes to that record.
+//! A record's owner signs an erase statement, which hides the record. Once that statement is due (see `deletion`), every
+//! other member signs one for its own changes to that record.
 //! The list of erasures is also kept next to the fence, so that restoring an old store cannot bring erased records
 //! back.
 
 use std::collections::BTreeSet;
 
 use anyhow::Context;
-use vatra_model::erasure::{ChangeRef, ERASED_MAX, ErasureLedger, STATEMENT_ITEMS_MAX, Statement};
+use vatra_model::erasure::{ChangeRef, ErasureLedger, HeldStatement, STATEMENT_ITEMS_MAX, Statement};
 use vatra_model::view::View;
-use vatra_model::{MonoMs, Position, RecordId};
+use vatra_model::{Change, MonoMs, Position, RecordId};
 use vatra_projection::ProjectionError;
-use vatra_projection::rows::ERASURE_LEDGER;
+use vatra_projection::projector::is_in_grace_period;
 use vatra_projection::views::has_position;
-use vatra_replica::Now;
-use vatra_store::{Commit, Snapshot};
+use vatra_replica::{Batch, Input, Now};
+use vatra_store::Snapshot;
 
 use super::NodeCore;
 use super::calls::Outcome;
@@ -37,11 +38,18 @@ pub(super) struct ErasureState {
     next_check: MonoMs,
 }
 
-fn encode_statements(reason: &str, changes: &[(ChangeRef, RecordId)]) -> Vec<Vec<u8>> {
+pub(super) fn encode_statements(reason: &str, changes: &[(ChangeRef, RecordId)]) -> Vec<Vec<u8>> {
     changes
         .chunks(STATEMENT_ITEMS_MAX)
         .map(|changes| Statement::Erase { reason: reason.to_owned(), changes: changes.to_vec() }.encode())
         .collect()
+}
+
+fn erased_changes(statement: &Statement) -> &[(ChangeRef, RecordId)] {
+    match statement {
+        Statement::Erase { changes, .. } => changes,
+        _ => &[],
+    }
 }
 
 impl NodeCore {
@@ -64,13 +72,16 @@ impl NodeCore {
         }
         let receipt =
             self.existing_receipt(snapshot, view.id(), snapshot.id(view.id())?.map_or(Position(0), |id| id.latest))?;
-        Ok(Outcome::Statements(receipt, encode_statements(if view.audience().is_some() { "" } else { reason }, &named)))
+        // Every statement repeats the first change, so that all statements of an erasure can be found by the record.
+        let (first, rest) = named.split_at(named.len().min(1));
+        let reason = if view.audience().is_some() { "" } else { reason };
+        let chunks = rest.chunks(STATEMENT_ITEMS_MAX - 1).chain(rest.is_empty().then_some(rest));
+        let statements = chunks.flat_map(|chunk| encode_statements(reason, &[first, chunk].concat()));
+        Ok(Outcome::Statements(receipt, statements.collect()))
     }
 
-    /// Returns whether `changes` more erasures fit within three quarters of the limit. The rest is reserved for
-    /// concurrent erasures by this member's other nodes.
-    fn may_erase(&self, changes: usize) -> bool {
-        self.replica.removals().for_member(self.me.member).erased.len() + changes <= ERASED_MAX / 4 * 3
+    pub(super) fn may_erase(&self, changes: usize) -> bool {
+        self.replica.removals().may_erase((self.me.member, self.me.key), changes)
     }
 
     /// Completes outstanding erasures at startup, before any request is served.
@@ -83,10 +94,11 @@ impl NodeCore {
         let mut all = ErasureLedger::decode(&self.disk.fence.erasures())?;
         self.backlog.erasure.persisted = all.clone();
         all.merge(&stored);
+        all.apply_charter(self.replica.trust().charter());
         if all != stored {
-            self.commit_rows(&Commit { meta: vec![(ERASURE_LEDGER, all.encode())], ..Commit::default() })
-                .context(STALE_STORE)?;
-            self.projector.apply_statements(all.clone());
+            let batch = Batch { removals: Some(all.clone()), hlc: self.projector.state.hlc, ..Batch::default() };
+            let projected = self.project_and_commit(now, &batch, 0, None).context(STALE_STORE)?;
+            self.publish(projected);
             while self.projector.has_removal_work() {
                 self.removal_step(now).context(STALE_STORE)?;
             }
@@ -97,12 +109,14 @@ impl NodeCore {
         self.outputs.clear();
         self.replica.restore_removals(all, &mut Vec::new());
         self.refresh_own_erasures();
+        self.start_grace_periods(now);
         Ok(())
     }
 
     /// Starts applying statements that have just become durable. The backlog retries anything that fails here.
     pub(super) fn on_statements_stored(&mut self, now: Now) {
         self.refresh_own_erasures();
+        self.count_grace_periods(now);
         self.backlog.erasure.next_check = self.backlog.erasure.next_check.min(now.mono.plus(CHECK_INTERVAL_MS.0));
         let _ = self.persist_erasure_list();
         for _ in 0..IMMEDIATE_STEPS {
@@ -156,6 +170,9 @@ impl NodeCore {
 
     /// Signs erase statements for this member's changes to erased records: its responses, and edits that were
     /// concurrent with the erasure.
+    ///
+    /// It waits until the erasure is due, unless this node signed it. A statement of its own would outlive a revocation
+    /// of the erasure's signer.
     pub(super) fn erase_own_contributions(&mut self, now: Now) -> anyhow::Result<()> {
         if self.replica.removals().is_empty()
             || self.projector.is_erasing()
@@ -168,12 +185,16 @@ impl NodeCore {
         let views = self.views().clone();
         let (snapshot, forgotten, mut due) =
             (views.reader.snapshot()?, views.origins.erasure_ledger(), BTreeSet::new());
-        let named = forgotten.iter().flat_map(|(_, dropped)| &dropped.erased);
-        for record in
-            BTreeSet::from_iter(named.map(|(change, erased)| views.origins.masked_record(change, erased.record)))
-        {
+        let named = |is_included: &dyn Fn(&HeldStatement) -> bool| {
+            let statements = forgotten.all_statements().filter(|(_, _, held)| is_included(held));
+            let changes = statements.flat_map(|(_, _, held)| erased_changes(&held.statement));
+            BTreeSet::from_iter(changes.map(|(change, record)| views.origins.masked_record(change, *record)))
+        };
+        let deleted = named(&|held| held.is_due);
+        for record in named(&|held| held.signer == self.me.key).union(&deleted).copied() {
+            let is_deleted = deleted.contains(&record);
             // A record that cannot be read is retried in a later check.
-            due.extend(self.changes_to_erase(&snapshot, record).unwrap_or_default());
+            due.extend(self.changes_to_erase(&snapshot, record, is_deleted).unwrap_or_default());
         }
         // While this node is catching up, a missing record may not have arrived yet rather than been erased.
         if !due.is_empty() && (!self.replica.is_caught_up() || self.projector.has_work()) {
@@ -183,30 +204,77 @@ impl NodeCore {
         if !self.may_erase(due.len()) {
             due.clear();
         }
-        // Sign statements again that were lost with a store or cut off by a revocation. Without a valid statement, new
-        // nodes would reject the entry whose changes were erased.
-        if self.replica.has_complete_own_logs() {
-            let lost = forgotten
-                .for_member(self.me.member)
-                .erased
-                .iter()
-                .filter(|(_, erased)| views.valid_entry(&snapshot, &erased.by).is_none());
-            due.extend(lost.map(|(change, erased)| (*change, erased.record)));
-            self.reissue_lost_checkpoint(&snapshot);
-        }
         self.queue_statements(encode_statements("", &Vec::from_iter(due)));
+        self.expedite_responses(&snapshot, &forgotten, &deleted);
+        if self.replica.has_complete_own_logs() {
+            self.replace_lost_statements(&snapshot, &forgotten);
+        }
         self.persist_erasure_list()
+    }
+
+    /// Ends the grace period of erasures that only name edits of `deleted` records, which nothing can restore any more.
+    fn expedite_responses(&mut self, snapshot: &Snapshot, ledger: &ErasureLedger, deleted: &BTreeSet<RecordId>) {
+        let views = self.views();
+        let is_obsolete = |(change, record): &(ChangeRef, RecordId)| {
+            let record = views.origins.masked_record(change, *record);
+            let stored = || views.valid_entry(snapshot, change)?.change(change.index).ok();
+            deleted.contains(&record)
+                && matches!(stored(), Some(Change::Edit(edit)) if edit.record == record)
+                && matches!(
+                    (has_position(snapshot, record), is_in_grace_period(snapshot, record)),
+                    (Ok(false), Ok(false))
+                )
+        };
+        let due = ledger.all_statements().filter(|(_, _, held)| {
+            !held.is_due
+                && matches!(&*held.statement, Statement::Erase { changes, .. } if changes.iter().all(is_obsolete))
+        });
+        let due = BTreeSet::from_iter(due.map(|(_, by, _)| by.id));
+        self.queued_inputs
+            .extend((!due.is_empty()).then(|| Input::UpdateStatements { due, replaced: BTreeSet::new() }));
+    }
+
+    /// Signs this member's statements again that were lost with a store. Without them, new nodes would reject the
+    /// entries whose changes were deleted.
+    fn replace_lost_statements(&mut self, snapshot: &Snapshot, ledger: &ErasureLedger) {
+        let statements = ledger.statements(self.me.member);
+        let hidden = &ledger.for_member(self.me.member).pruned;
+        let (stored, lost): (Vec<_>, Vec<_>) = statements
+            .filter(|(by, _)| !hidden.has_change(by.log, by.seq, by.index))
+            .partition(|(by, _)| self.views().valid_entry(snapshot, by).is_some());
+        let (mut due, mut replaced, mut again) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+        for (by, held) in lost.into_iter().filter(|(_, held)| held.is_due || held.signer == self.me.key) {
+            match stored.iter().find(|(_, other)| other.statement == held.statement) {
+                // The stored copy may have another signer, so it only replaces a statement that was already due.
+                Some((copy, other)) if held.is_due || other.signer == held.signer => {
+                    replaced.insert(by.id);
+                    due.extend(held.is_due.then_some(copy.id));
+                }
+                _ => drop(again.insert(held.statement.encode())),
+            }
+        }
+        self.queue_statements(Vec::from_iter(again));
+        self.queued_inputs.extend((!replaced.is_empty()).then_some(Input::UpdateStatements { due, replaced }));
     }
 
     /// Returns this member's changes to `record` if the record has really been erased.
     ///
     /// Any member can name a record in a statement, but only its owner's statement erases it.
-    fn changes_to_erase(&self, snapshot: &Snapshot, record: RecordId) -> anyhow::Result<Vec<(ChangeRef, RecordId)>> {
+    fn changes_to_erase(
+        &self,
+        snapshot: &Snapshot,
+        record: RecordId,
+        is_due: bool,
+    ) -> anyhow::Result<Vec<(ChangeRef, RecordId)>> {
         let views = self.views();
+        let is_gone = |record| -> anyhow::Result<bool> {
+            // Any member can make its own statement due, which must not end the grace period of the owner's.
+            Ok(!(has_position(snapshot, record)? || (is_due && is_in_grace_period(snapshot, record)?)))
+        };
         let is_erased = match views.view(snapshot, record)? {
-            Some(View::Part(part)) => !has_position(snapshot, part.alert)?,
+            Some(View::Part(part)) => is_gone(part.alert)?,
             Some(view) => view.summary().owner == self.me.member && self.backlog.erasure.own.contains(&record),
-            None => !has_position(snapshot, record)?,
+            None => is_gone(record)?,
         };
         let changes = if is_erased { views.changes_of(snapshot, record)? } else { Vec::new() };
         let own = changes

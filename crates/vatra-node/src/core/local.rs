@@ -84,6 +84,10 @@ pub enum LocalOp {
     Readdress { record: RecordId, request: ReaddressParams },
     /// Erases the record's contents on all nodes.
     Erase { record: RecordId, reason: String },
+    /// Ends the grace period of the erase `statements` of a record, with a signature by the member's root key.
+    DeleteNow { record: RecordId, statements: Vec<vatra_model::ChangeId>, signature: vatra_model::keys::SignatureBytes },
+    /// Resumes this node's suspended deletions, and signs statements for this member's entries of which no copy is left.
+    ConfirmDeletions,
 }
 
 /// The changes that an operation writes.
@@ -158,12 +162,15 @@ pub enum LocalError {
     /// This member has erased the record.
     #[error("record {0} was erased and cannot be recreated")]
     Erased(RecordId),
-    /// The member has reached its limit of erased changes. Every node tracks each erased change until it is pruned.
+    /// This node or its member has reached the limit of erased changes. Every node tracks each erased change until it is pruned.
     #[error(
-        "this member has reached the limit of erased changes; erasures stop counting after the charter's \
+        "this node has reached the limit of erased changes; erasures stop counting after the charter's \
              retention period"
     )]
     TooManyErased,
+    /// An immediate deletion is not signed with the member's root key.
+    #[error("the signature does not match this member's root key and the statements of the erasure")]
+    DeletionUnauthorised,
     /// The alert is no longer active.
     #[error("the alert is {0} and can no longer be changed; publish a new alert that supersedes it")]
     Ended(AlertStatus),
@@ -230,7 +237,9 @@ impl LocalOp {
             | LocalOp::PatchContact { record, .. }
             | LocalOp::Readdress { record, .. }
             | LocalOp::Erase { record, .. }
+            | LocalOp::DeleteNow { record, .. }
             | LocalOp::AssignSerial { record, .. } => *record,
+            LocalOp::ConfirmDeletions => RecordId([0; 16]),
         }
     }
 
@@ -249,7 +258,11 @@ impl LocalOp {
                 class.is_urgent() && !is_exercise(create)
             }
             LocalOp::PatchAlert { .. } | LocalOp::Readdress { .. } | LocalOp::Respond { .. } => true,
-            LocalOp::PatchContact { .. } | LocalOp::AssignSerial { .. } | LocalOp::Erase { .. } => false,
+            LocalOp::PatchContact { .. }
+            | LocalOp::AssignSerial { .. }
+            | LocalOp::Erase { .. }
+            | LocalOp::DeleteNow { .. }
+            | LocalOp::ConfirmDeletions => false,
         }
     }
 

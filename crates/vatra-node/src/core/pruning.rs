@@ -8,10 +8,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use vatra_model::charter::Retention;
-use vatra_model::erasure::{Pruned, RANGES_MAX, STATEMENT_ITEMS_MAX, Statement};
+use vatra_model::erasure::{DroppedChanges, Pruned, RANGES_MAX, STATEMENT_ITEMS_MAX, Statement};
 use vatra_model::schema::enums::AlertStatus;
 use vatra_model::view::View;
 use vatra_model::{Change, LogId, MemberCode, MonoMs, Position, RecordId, Seq, WallMs, record_id};
+use vatra_projection::projector::is_in_grace_period;
 use vatra_projection::views::{DecodedEntry, Views, has_position};
 use vatra_replica::{IncarnationReason, Now};
 use vatra_store::Snapshot;
@@ -70,9 +71,14 @@ struct PruneScan {
     logs: BTreeMap<LogId, OwnLog>,
     /// Logs that remain to be scanned, each with the sequence number and index of its next change.
     remaining: Vec<(LogId, u64, u16)>,
+    /// What this member has already pruned, together with what this scan has selected.
     pruned: Pruned,
     /// The key announcements that are older than the retention period, by log.
     old_keys: BTreeMap<LogId, Vec<Seq>>,
+    /// What this member had already pruned when the scan began.
+    pruned_before: Pruned,
+    /// This member's changes whose grace period has ended.
+    deleted: Arc<DroppedChanges>,
     selected: BTreeSet<RecordId>,
     /// Stream position up to which no selected record has changed. A record that changes later may be active again.
     verified_to: Position,
@@ -168,6 +174,8 @@ impl NodeCore {
             logs,
             pruned: self.replica.removals().for_member(member).pruned.clone(),
             old_keys: BTreeMap::new(),
+            pruned_before: self.replica.removals().for_member(member).pruned.clone(),
+            deleted: self.replica.removals().deleted(member).clone(),
             selected: BTreeSet::new(),
             verified_to: Position(self.disk.next_position().0 - 1),
         }
@@ -175,13 +183,22 @@ impl NodeCore {
 
     fn finish_scan(&mut self, snapshot: &Snapshot, mut scan: PruneScan) {
         let known = self.replica.removals().for_member(self.me.member).clone();
+        // A revocation during the scan restored changes that the scan took as pruned.
+        if !scan.pruned_before.without(&known.pruned).is_empty() {
+            return;
+        }
         // Another node of this member may have signed a checkpoint during the scan.
         scan.pruned.merge(&known.pruned);
         let mut has_changed = scan.pruned != known.pruned;
-        for old in &known.checkpoints {
+        // Only checkpoints that are due are repeated and replaced, because a repetition would outlive a revocation of
+        // their signer. One repetition at a time is enough.
+        let is_repeating = !known.checkpoints.keys().any(|by| known.pruned.has_change(by.log, by.seq, by.index));
+        let deleted = self.replica.removals().deleted(self.me.member).clone();
+        for old in deleted.checkpoints.keys().filter(|_| is_repeating) {
             scan.views.valid_entry(snapshot, old).into_iter().for_each(|entry| scan.add(&entry, old.index));
         }
-        let mut with_keys = scan.pruned.clone();
+        // Closing a log repeats all its ranges, so they must be due too.
+        let mut with_keys = deleted.pruned.clone();
         for (log, own) in &scan.logs {
             for seq in scan.old_keys.get(log).into_iter().flatten() {
                 with_keys.add_entries(*log, seq.0, seq.0);
@@ -202,31 +219,20 @@ impl NodeCore {
                 records = scan.selected.len(),
                 "signing checkpoint to prune records past the retention period"
             );
-            self.sign_checkpoint(&scan.pruned);
-        }
-    }
-
-    fn sign_checkpoint(&mut self, pruned: &Pruned) {
-        let ranges = Vec::from_iter(pruned.ranges());
-        self.queue_statements(
-            ranges.chunks(STATEMENT_ITEMS_MAX).map(|ranges| Statement::Checkpoint(ranges.to_vec()).encode()).collect(),
-        );
-    }
-
-    /// Signs a new checkpoint if the valid stored checkpoints do not cover everything that this member has pruned.
-    pub(super) fn reissue_lost_checkpoint(&mut self, snapshot: &Snapshot) {
-        let (known, mut covered) = (self.replica.removals().for_member(self.me.member).clone(), Pruned::default());
-        for by in &known.checkpoints {
-            if let Some(Statement::Checkpoint(ranges)) =
-                self.views().valid_entry(snapshot, by).and_then(|entry| entry.statement(by.index))
-            {
-                ranges.into_iter().for_each(|range| covered.insert(range));
+            let mut ranges = scan.pruned.without(&known.pruned);
+            if is_repeating {
+                ranges.merge(&deleted.pruned);
             }
-        }
-        if covered != known.pruned {
-            self.sign_checkpoint(&known.pruned);
+            self.queue_statements(encode_checkpoints(self.replica.trust().charter().current().epoch, &ranges));
         }
     }
+}
+
+/// Encodes the checkpoints that prune `pruned` under the retention policy of `epoch`.
+pub(super) fn encode_checkpoints(epoch: u64, pruned: &Pruned) -> Vec<Vec<u8>> {
+    let ranges = Vec::from_iter(pruned.ranges());
+    let checkpoint = |ranges: &[_]| Statement::Checkpoint { epoch, ranges: ranges.to_vec() }.encode();
+    ranges.chunks(STATEMENT_ITEMS_MAX).map(checkpoint).collect()
 }
 
 impl PruneScan {
@@ -249,8 +255,8 @@ impl PruneScan {
             return self.remaining.push((log, seq + 1, 0));
         }
         let group = self.prune_group(snapshot, &entry, index).unwrap_or_default();
-        // Once half of the range limit is used, only prune changes that extend an existing range.
-        let has_capacity = self.pruned.ranges().len() < RANGES_MAX / 2 || self.pruned.has_entry(log, seq - 1);
+        // Once a quarter of the range limit is used, only prune changes that extend an existing range.
+        let has_capacity = self.pruned.ranges().len() < RANGES_MAX / 4 || self.pruned.has_entry(log, seq - 1);
         if has_capacity && group.iter().all(|(entry, _)| self.is_replicated(entry)) {
             group.iter().for_each(|(entry, index)| self.add(entry, *index));
         }
@@ -271,7 +277,15 @@ impl PruneScan {
             // The change is already pruned, but its header may have been kept because it was the last in the log.
             return Ok(group);
         }
+        if let Some(Statement::DeleteNow { .. }) = entry.statement(index) {
+            return Ok(group);
+        }
         if let Some(Statement::Erase { changes, .. }) = entry.statement(index) {
+            // Pruning repeats the erasure, so it must be valid and due.
+            let is_deleted = |change| self.deleted.contains(change);
+            if !changes.iter().all(|(change, _)| is_deleted(change)) {
+                return Ok(Vec::new());
+            }
             // Keep the statement while recent changes remain: a member that receives it late needs it to erase its
             // responses.
             for record in
@@ -295,7 +309,9 @@ impl PruneScan {
         // A sealed record may only appear to be gone if this node lacks one of its member's keys.
         let can_decrypt = !entry.is_sealed() || self.has_all_keys;
         let sees_all = can_decrypt && self.behind.is_empty();
-        let is_gone = |record| has_position(snapshot, record).map(|has| !has && sees_all);
+        let is_gone = |record| -> anyhow::Result<bool> {
+            Ok(sees_all && !has_position(snapshot, record)? && !is_in_grace_period(snapshot, record)?)
+        };
         let record = match entry.change(index)? {
             Change::Create(create) => record_id(self.member, &create),
             Change::Edit(edit) if is_gone(edit.record)? => {

@@ -174,6 +174,8 @@ pub(crate) struct StoreFacts {
     pub is_unconfirmed: bool,
     /// Whether the store has not been compacted since the last erasure.
     pub has_erased_pages: bool,
+    /// Deletions that need the operator's attention.
+    pub deletions: super::deletions::DeletionFacts,
     /// Members that pruning does not wait for, or `None` if no retention period is set.
     pub waived: Option<Vec<MemberCode>>,
     /// Paths and sizes in bytes of unused stores next to this one, either set aside or left by an interrupted command.

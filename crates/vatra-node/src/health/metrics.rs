@@ -8,6 +8,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::{Metric, Registry};
+use vatra_model::erasure::InvalidStatement;
 use vatra_projection::metrics::ProjectorMetrics;
 use vatra_replica::Reject;
 
@@ -28,6 +29,7 @@ pub(crate) struct Outcome {
 pub struct Metrics {
     pub(crate) projector: ProjectorMetrics,
     pub(crate) rejects: Family<Reason, Counter>,
+    invalid_statements: Family<Reason, Counter>,
     pub(crate) pushed: Counter,
     pub(crate) served: Counter,
     pub(crate) shed: Counter,
@@ -74,6 +76,11 @@ impl Metrics {
                 registry,
                 "vatra_rejects",
                 "Messages and entries from peers that were rejected, by reason",
+            ),
+            invalid_statements: register_metric(
+                registry,
+                "vatra_statements_rejected",
+                "Erasure and pruning statements that have no effect, by reason",
             ),
             pushed: register_metric(registry, "vatra_entries_pushed", "Entries pushed to peers, counted once per peer"),
             served: register_metric(registry, "vatra_entries_served", "Entries sent in response to catch-up requests"),
@@ -144,7 +151,22 @@ impl Metrics {
         for reason in REJECT_REASONS {
             self.rejects.get_or_create(&Reason { reason }).inc_by(0);
         }
+        for reason in InvalidStatement::ALL {
+            self.invalid_statements.get_or_create(&Reason { reason: reason.name() }).inc_by(0);
+        }
         self.count_bundle_entries(0, 0, 0);
+    }
+
+    /// Counts one invalid statement under its reason.
+    pub(crate) fn count_invalid_statement(&self, reason: InvalidStatement) {
+        self.invalid_statements.get_or_create(&Reason { reason: reason.name() }).inc();
+    }
+
+    /// Returns the number of invalid statements so far for each reason that has occurred.
+    pub(crate) fn invalid_statement_counts(&self) -> Vec<(&'static str, u64)> {
+        let count = |reason| self.invalid_statements.get(&Reason { reason }).map_or(0, |count| count.get());
+        let counts = InvalidStatement::ALL.map(|reason| (reason.name(), count(reason.name())));
+        counts.into_iter().filter(|(_, count)| *count > 0).collect()
     }
 
     /// Counts the entries of an imported bundle by outcome.

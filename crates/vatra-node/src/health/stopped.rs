@@ -103,6 +103,7 @@ fn collect_facts(config: NodeConfig, stored: Option<StoppedStore>, exists: bool)
         store: StoreFacts {
             is_unconfirmed: false,
             has_erased_pages: false,
+            deletions: super::deletions::DeletionFacts::default(),
             waived: None,
             read_only_reason: stored.read_only_reason,
             read_only_since: None,

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use anyhow::Context;
 use vatra_model::certificate::SignedCertificate;
 use vatra_model::charter::Charter;
-use vatra_model::erasure::{DroppedChanges, ErasureLedger};
+use vatra_model::erasure::{DroppedChanges, ErasureLedger, Pruned};
 use vatra_model::pack::Packer;
 use vatra_model::view::Digest;
 use vatra_model::{Change, CheckedEntry, Entry, Head, LogId, Public, RecordId, Seq, codec};
@@ -50,7 +50,9 @@ pub fn fsck(config: &NodeConfig, progress: impl FnMut(u64, u64)) -> anyhow::Resu
     let origins = Arc::new(Origins::load(&snapshot).unwrap_or_default());
     origins.keys.unlock(&reader, &config.sealing.keys);
     origins.apply_charter(&charter);
+    let progress_row = vatra_projection::rows::stored_deletion_progress(&reader).unwrap_or_default();
     let mut inspector = NodeInspector {
+        unrestored: progress_row.restoring.ranges().chain(progress_row.missing.ranges()).collect(),
         origins: origins.clone(),
         removed: vatra_projection::rows::stored_erasure_ledger(&reader).unwrap_or_default(),
         charter,
@@ -90,8 +92,23 @@ struct LogState {
     seen: Head,
 }
 
+impl LogState {
+    /// Returns the first sequence number after the verified entries whose entry must be stored.
+    fn next_expected(&self, unrestored: &Pruned, log: LogId) -> u64 {
+        let mut seq = self.seen.height;
+        loop {
+            match unrestored.next_kept(log, self.dropped.pruned.next_kept(log, seq)) {
+                next if next == seq => return seq,
+                next => seq = next,
+            }
+        }
+    }
+}
+
 struct NodeInspector<P> {
     removed: ErasureLedger,
+    /// Entries that may have been deleted under a statement that is now void.
+    unrestored: Pruned,
     origins: Arc<Origins>,
     charter: Charter,
     packer: Packer,
@@ -111,7 +128,10 @@ impl<P: FnMut(u64, u64)> NodeInspector<P> {
         let owner_log = if self.logs.contains_key(&log) { log } else { entry.header.log };
         let state = self.logs.get(&owner_log).ok_or("log row is missing or unreadable")?;
         let entry = entry.check(&state.public).map_err(|error| error.to_string())?;
-        if !state.dropped.permits_omissions(&entry) {
+        let (seq, end) = (entry.header().seq, self.origins.end_of(&owner_log));
+        let is_excused =
+            self.unrestored.has_entry(owner_log, seq.0) || end.is_some_and(|end| !end.covers(seq, entry.hash()));
+        if !is_excused && !state.dropped.permits_omissions(&entry) {
             return Err(vatra_model::EntryError::Erased.to_string());
         }
         if owner_log != log && !is_storage_id_of(log, owner_log, entry.hash()) {
@@ -122,7 +142,9 @@ impl<P: FnMut(u64, u64)> NodeInspector<P> {
 
     fn check_heads(&mut self) {
         for (log, state) in &self.logs {
-            if state.dropped.pruned.next_kept(*log, state.seen.height) < state.head.height {
+            if state.next_expected(&self.unrestored, *log)
+                < state.head.height.min(self.origins.end_of(log).map_or(u64::MAX, |end| end.height()))
+            {
                 let missing = state.head.height - state.seen.height;
                 self.global_findings.push(format!(
                     "log {log} should have {} contiguous entries, but its chain ends after {} ({missing} \
@@ -198,7 +220,7 @@ impl<P: FnMut(u64, u64)> Inspector for NodeInspector<P> {
             return Ok(());
         }
         let state = self.logs.get_mut(&row.log).ok_or("log row is missing or unreadable")?;
-        if header.seq.0 == state.dropped.pruned.next_kept(row.log, state.seen.height) {
+        if (state.seen.height..=state.next_expected(&self.unrestored, row.log)).contains(&header.seq.0) {
             if header.seq.0 == state.seen.height && header.prev != state.seen.head {
                 return Err("entry does not chain to its predecessor".into());
             }

@@ -6,7 +6,7 @@ use anyhow::Context;
 use vatra_api::{LogStatement, StatementKind};
 use vatra_model::certificate::SignedCertificate;
 use vatra_model::charter::Cut;
-use vatra_model::erasure::ErasureLedger;
+use vatra_model::erasure::{ErasureLedger, Statement};
 use vatra_model::{EntryHash, Incarnation, LogId, MemberCode, Seq};
 use vatra_projection::rows::stored_erasure_ledger;
 use vatra_projection::strays;
@@ -57,11 +57,14 @@ pub fn stored_heads(config: &NodeConfig) -> anyhow::Result<Option<Vec<StoredHead
 
 /// Returns the valid erasures and checkpoints of `member` by log, in log order.
 pub(crate) fn statements(ledger: &ErasureLedger, member: MemberCode) -> BTreeMap<LogId, Vec<LogStatement>> {
-    let dropped = ledger.for_member(member);
     let mut by_log: BTreeMap<LogId, Vec<LogStatement>> = BTreeMap::new();
-    for by in std::collections::BTreeSet::from_iter(dropped.statements()) {
-        let kind = if dropped.checkpoints.contains(by) { StatementKind::Checkpoint } else { StatementKind::Erasure };
-        by_log.entry(by.log).or_default().push(LogStatement { id: by.id, seq: by.seq, kind, deleted: true });
+    for (by, held) in ledger.statements(member) {
+        let kind = match *held.statement {
+            Statement::Erase { .. } => StatementKind::Erasure,
+            Statement::Checkpoint { .. } => StatementKind::Checkpoint,
+            Statement::DeleteNow { .. } => continue,
+        };
+        by_log.entry(by.log).or_default().push(LogStatement { id: by.id, seq: by.seq, kind, deleted: held.is_due });
     }
     by_log
 }

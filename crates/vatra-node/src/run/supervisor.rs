@@ -15,7 +15,7 @@ use crate::runtime::egress::Egress;
 use crate::runtime::ingest::Ingest;
 use crate::runtime::lifecycle;
 use crate::runtime::rate_limit::OriginRate;
-use crate::site::forward_claim_changes;
+use crate::site::{erase_claims, forward_claim_changes};
 
 /// A task that runs for the lifetime of the node.
 type TaskFuture = Pin<Box<dyn Future<Output = ()> + Send>>;
@@ -89,6 +89,7 @@ pub(super) fn start_threads(
     task("the RTT reporting task", Box::pin(lifecycle::report_links(mesh.clone(), shared.mailbox.clone())));
     task("the serial number task", Box::pin(shared.serials.clone().run(shared.clone(), me.clone())));
     task("the claim notification task", Box::pin(forward_claim_changes(shared.clone())));
+    task("the claim erasure task", Box::pin(erase_claims(shared.clone())));
     let (serve_queue, reader) = (shared.serve_queue.clone(), shared.views.reader.clone());
     let (ingest_urgent, ingest_bulk) = (ingest(), ingest());
     let mut threads = vec![

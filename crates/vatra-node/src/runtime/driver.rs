@@ -132,9 +132,9 @@ impl DriverHandle {
     /// Publishes a committed update to the listing and the event cache. Returns the position of its last event, which
     /// the caller must announce to subscribers.
     fn publish_update(&self, update: ReaderUpdate, at: WallMs) -> Option<Position> {
-        if let Some(first) = update.events.first().filter(|_| update.has_retraction) {
+        if let Some(position) = update.stale_to {
             // Evict earlier events, so that they are read from the store with the retraction applied.
-            self.recent.invalidate_to(Position(first.position.0 - 1));
+            self.recent.invalidate_to(position);
         }
         let mut listing = self.listing.write().unwrap_or_else(PoisonError::into_inner);
         // Use the same time that a restart would load from the stream rows.

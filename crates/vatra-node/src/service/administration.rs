@@ -4,14 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::PoisonError;
 
 use vatra_api::{
-    Administration, AuditEvent, Caller, Delivery, Erasure, ErasureReceipt, ExerciseStatus, IfMatch, NodeReach,
-    QuarantinedOrigin, Reachability, Role, ServiceError, ServiceErrorKind,
+    Administration, AuditEvent, Caller, Deletion, Delivery, Erasure, ErasureReceipt, ExerciseStatus, IfMatch,
+    NodeReach, OpenDeletions, QuarantinedOrigin, Reachability, Role, ServiceError, ServiceErrorKind,
 };
 use vatra_model::draft::AlertDraft;
-use vatra_model::erasure::Statement;
+use vatra_model::erasure::{ChangeRef, Statement};
 use vatra_model::exercise::{ANNOUNCEMENT, Exercise};
+use vatra_model::keys::SignatureBytes;
 use vatra_model::schema::enums::{AlertKind, Tlp};
-use vatra_model::{LogId, MemberCode, RecordId, Seq, WallMs};
+use vatra_model::{ChangeId, LogId, MemberCode, NodeKey, RecordId, Seq, WallMs};
 use vatra_projection::views::Views;
 
 use super::{NodeService, call_options, wall};
@@ -26,38 +27,55 @@ struct EraseStatements {
     last_seqs: BTreeMap<LogId, Seq>,
     /// Member, time and reason of the earliest statement.
     first: Option<((MemberCode, WallMs), String)>,
-    /// Members that have not yet erased their own changes to the record.
-    pending_members: BTreeSet<MemberCode>,
+    deletion: Deletion,
 }
 
 impl EraseStatements {
-    fn read(views: &Views, record: RecordId) -> anyhow::Result<Option<EraseStatements>> {
-        let (forgotten, snapshot) = (views.origins.erasure_ledger(), views.reader.snapshot()?);
+    fn read(views: &Views, record: RecordId, own: NodeKey, grace_ms: u64) -> anyhow::Result<Option<EraseStatements>> {
+        let (ledger, snapshot) = (views.origins.erasure_ledger(), views.reader.snapshot()?);
         // Any member can name a record in a statement. While the record is visible, only its owner's statements count.
         let owner = views.view(&snapshot, record)?.map(|view| view.summary().owner);
-        let named = forgotten
-            .iter()
-            .filter(|(member, _)| owner.is_none_or(|owner| owner == *member))
-            .flat_map(|(_, dropped)| &dropped.erased);
-        let named = named.filter(|(change, erased)| views.origins.masked_record(change, erased.record) == record);
-        let statements = BTreeSet::from_iter(named.map(|(_, erased)| erased.by));
-        let decoded = statements.iter().filter_map(|by| {
+        let is_named = |(change, named): &(_, RecordId)| views.origins.masked_record(change, *named) == record;
+        let statements = Vec::from_iter(ledger.all_statements().filter(|(member, _, held)| {
+            owner.is_none_or(|owner| owner == *member)
+                && matches!(&*held.statement, Statement::Erase { changes, .. } if changes.iter().any(is_named))
+        }));
+        let decoded = statements.iter().filter_map(|(_, by, _)| {
             let entry = views.valid_entry(&snapshot, by)?;
             let Statement::Erase { reason, .. } = entry.statement(by.index)? else { return None };
             Some((entry.entry.header.hlc, entry.origin.member, reason))
         });
         let first = decoded.min().map(|(hlc, member, reason)| ((member, hlc.wall()), reason));
-        let pending_members =
-            views.changes_of(&snapshot, record)?.iter().map(|(entry, _)| entry.origin.member).collect();
+        let progress = views.origins.deletion_progress();
+        let pending = || statements.iter().filter(|(_, _, held)| !held.is_due);
+        let remaining_ms =
+            pending().map(|(_, by, _)| grace_ms.saturating_sub(*progress.ages_ms.get(&by.id).unwrap_or(&0)));
+        let mut stored_by =
+            BTreeSet::from_iter(views.changes_of(&snapshot, record)?.iter().map(|(entry, _)| entry.origin.member));
+        for (member, _, held) in &statements {
+            let Statement::Erase { changes, .. } = &*held.statement else { continue };
+            let is_stored = |(change, _): &(ChangeRef, _)| {
+                let entry = views.valid_entry(&snapshot, change).filter(|entry| entry.origin.member == *member);
+                entry.is_some_and(|entry| !entry.is_dropped(change.index))
+            };
+            stored_by.extend(changes.iter().any(is_stored).then_some(*member));
+        }
+        let deletion = Deletion {
+            deleted: stored_by.is_empty(),
+            grace_remaining_seconds: remaining_ms.max().map(|ms| ms.div_ceil(1_000)),
+            stored_changes_of: stored_by.into_iter().collect(),
+            // Another key's statement may be forged, and name more records than this one.
+            statements: pending().filter(|(_, _, held)| held.signer == own).map(|(_, by, _)| by.id).collect(),
+        };
         Ok((!statements.is_empty()).then(|| EraseStatements {
-            last_seqs: statements.iter().map(|by| (by.log, by.seq)).collect(),
+            last_seqs: statements.iter().map(|(_, by, _)| (by.log, by.seq)).collect(),
             first,
-            pending_members,
+            deletion,
         }))
     }
 }
 
-fn erasure_receipt(member: MemberCode, nodes: Vec<NodeReach>, has_unerased_changes: bool) -> ErasureReceipt {
+fn erasure_receipt(member: MemberCode, nodes: Vec<NodeReach>) -> ErasureReceipt {
     let unconfirmed = nodes.iter().filter(|node| node.state != Delivery::Holds).min_by_key(|node| node.reachability);
     let subject =
         unconfirmed.filter(|_| nodes.len() > 1).map_or(member.to_string(), |node| format!("{member}/{}", node.name));
@@ -71,18 +89,12 @@ fn erasure_receipt(member: MemberCode, nodes: Vec<NodeReach>, has_unerased_chang
         }
         Some(_) => "has not confirmed yet".to_owned(),
         None if nodes.is_empty() => "has never been seen".to_owned(),
-        None if has_unerased_changes => "has not yet erased its own changes".to_owned(),
         None => "confirmed".to_owned(),
-    };
-    let suffix = if has_unerased_changes && unconfirmed.is_some() {
-        "; its own changes remain on all nodes until it erases them"
-    } else {
-        ""
     };
     ErasureReceipt {
         member,
-        confirmed: unconfirmed.is_none() && !nodes.is_empty() && !has_unerased_changes,
-        text: format!("{subject} {state}{suffix}"),
+        confirmed: unconfirmed.is_none() && !nodes.is_empty(),
+        text: format!("{subject} {state}"),
         nodes,
     }
 }
@@ -92,16 +104,38 @@ impl Administration for NodeService {
         self.call_one(LocalOp::Erase { record, reason }, call_options(caller, IfMatch::default())).await.map(drop)
     }
 
+    async fn delete_now(
+        &self,
+        caller: &Caller,
+        record: RecordId,
+        statements: Vec<ChangeId>,
+        signature: SignatureBytes,
+    ) -> Result<(), ServiceError> {
+        let op = LocalOp::DeleteNow { record, statements, signature };
+        self.call_one(op, call_options(caller, IfMatch::default())).await.map(drop)
+    }
+
+    fn open_deletions(&self) -> OpenDeletions {
+        crate::health::deletions::open_deletions(&self.inner.shared.views.origins, &self.trust())
+    }
+
+    async fn confirm_deletions(&self, caller: &Caller) -> Result<OpenDeletions, ServiceError> {
+        let (mut confirmed, own) = (self.open_deletions(), self.inner.config.borrow().member);
+        let receipt = self.call_one(LocalOp::ConfirmDeletions, call_options(caller, IfMatch::default())).await?;
+        confirmed.missing.retain(|missing| missing.member == own && receipt.changed);
+        Ok(confirmed)
+    }
+
     async fn erasure(&self, id: RecordId) -> Result<Erasure, ServiceError> {
-        let statements = self.read(move |inner| EraseStatements::read(&inner.shared.views, id)).await?;
-        let EraseStatements { last_seqs, first, pending_members } = statements.ok_or_else(|| {
+        let (own, grace_ms) =
+            (self.inner.config.borrow().certificate.certificate().key, self.trust().charter().current().grace_ms());
+        let statements = self.read(move |inner| EraseStatements::read(&inner.shared.views, id, own, grace_ms)).await?;
+        let EraseStatements { last_seqs, first, deletion } = statements.ok_or_else(|| {
             ServiceError::new(ServiceErrorKind::NotFound, format!("no erasure of {id} was found on this node"))
         })?;
         let reach =
             self.reach_of_entries(id, last_seqs.into_iter().collect(), BTreeSet::new()).await?.members.into_iter();
-        let members = Vec::from_iter(
-            reach.map(|reach| erasure_receipt(reach.member, reach.delivery, pending_members.contains(&reach.member))),
-        );
+        let members = Vec::from_iter(reach.map(|reach| erasure_receipt(reach.member, reach.delivery)));
         let (first, reason) = first.unzip();
         let (by, at) = first.unzip();
         Ok(Erasure {
@@ -111,6 +145,7 @@ impl Administration for NodeService {
             reason: reason.unwrap_or_default(),
             confirmed: members.iter().filter(|member| member.confirmed).count(),
             members,
+            deletion,
         })
     }
 

@@ -112,6 +112,10 @@ impl NodeService {
                 exists: true,
                 is_lost: false,
                 has_erased_pages: false,
+                deletions: health::deletions::DeletionFacts {
+                    open: health::deletions::open_deletions(&shared.views.origins, &trust),
+                    invalid: shared.metrics.invalid_statement_counts(),
+                },
                 is_unconfirmed: incarnations.is_unconfirmed,
                 waived: trust.charter().current().retention.as_ref().map(|retention| retention.waived.clone()),
                 old_copies: Vec::new(),

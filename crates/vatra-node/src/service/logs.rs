@@ -31,7 +31,9 @@ impl NodeService {
             query.node.is_none_or(|node| node == status.origin)
                 && query.entry.or(query.count_from).is_none_or(|(log, _)| log == status.log)
         };
-        let requested: Vec<LogStatus> = replica.logs.into_iter().filter(is_requested).collect();
+        // A cut must list a hidden log too, or voiding the checkpoint would not restore it.
+        let requested: Vec<LogStatus> =
+            replica.logs.into_iter().chain(replica.dormant_logs).filter(is_requested).collect();
         if let Some((log, seq)) = query.entry {
             let height = requested.first().map_or(0, |status| status.head.height);
             if seq.0 >= height {

@@ -29,6 +29,7 @@ fn charter_revoking(key: NodeKey, last_valid: Vec<(LogId, Seq, EntryHash)>) -> C
         cuts: Vec::new(),
         groups: Default::default(),
         retention: None,
+        grace_seconds: None,
     };
     let mut signed = SignedEpoch::draft(epoch).expect("epoch is valid");
     signed.sign(&root);

@@ -19,6 +19,9 @@ impl Projector {
         if decoded.is_dropped(index) || decoded.statement(index).is_some() {
             return Ok(());
         }
+        if round.is_hidden(&decoded, index) {
+            return round.mark_grace_period(&decoded, index, true);
+        }
         let Ok(change) = decoded.change(index) else {
             // The entry is still stored and relayed. Every node that decodes the change quarantines it.
             let reason = if decoded.is_sealed() { Reason::Unreadable } else { Reason::Malformed };

@@ -93,7 +93,7 @@ impl Projector {
         self.crash_marker.current_change = Some(at);
         state.is_changed = true;
         state.pending_updates.insert(key, None);
-        if self.views.is_past_end(&pending.entry) {
+        if self.views.is_past_end(&pending.entry) || round.is_hidden(&pending.entry, pending.index) {
             return None;
         }
         let change = pending.entry.change(pending.index).ok();

@@ -1,16 +1,15 @@
-//! Incremental erasure and pruning of the changes that statements name, a few records per commit.
+//! Incremental hiding and deletion of the changes that statements name, a few records per commit.
 //!
-//! Each record first loses the rows of all its dropped changes, which leaves it as it would be on a node that never
-//! received them. Only then are the change bytes removed from their entries, or the entries deleted. The stored entries
-//! therefore show which work remains, and it resumes after a restart.
+//! A record loses the rows of all its hidden changes, which leaves it as it would be on a node that never received them.
+//! Once the statement is due, the same steps run again and also remove the change bytes from their entries, or delete
+//! the entries. The stored entries and rows therefore show which work remains, and it resumes after a restart.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use vatra_model::erasure::ErasureLedger;
-use vatra_model::fork::stray_log;
-use vatra_model::limits::STRAYS_MAX;
+use vatra_model::schema::enums::AlertStatus;
 use vatra_model::view::View;
 use vatra_model::{Change, LogId, NodeKey, Position, RecordId, RecordKind, Seq, WallMs, codec};
 use vatra_record::{MissingDependency, Record};
@@ -20,7 +19,7 @@ use vatra_stream::EventType;
 
 use super::record_state::RecordState;
 use super::retraction::retraction_of;
-use super::round::{Round, decrement_count, increment_count, record_of};
+use super::round::{EventPayload, Round, decrement_count, increment_count, record_of, updated_type};
 use super::{ProjectedChunk, Projector};
 use crate::entry_codec::pack_entry;
 use crate::error::{Context, ProjectionError, Result};
@@ -33,6 +32,9 @@ use crate::views::{DecodedEntry, FLAG_EDITED, all_positions, event_kind, event_t
 const STEP_ITEMS_MAX: usize = 16;
 /// Number of stream rows that one sweep step scans.
 const SWEEP_ROWS: usize = 512;
+/// Time after an alert's last event for which pruning it emits a retraction even if it has ended, in milliseconds. Pruning
+/// deletes the event of the ending, which a slow subscriber may not have read yet.
+const RECENT_EVENT_MS: u64 = 7 * 86_400_000;
 
 /// A unit of outstanding work. Steps run in the order of this type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -52,7 +54,6 @@ pub(super) type ErasureQueue = BTreeSet<ErasureStep>;
 /// The state of one erasure commit.
 struct ErasureRound<'b> {
     round: Round<'b>,
-    ledger: ErasureLedger,
     records: BTreeSet<RecordId>,
     /// The amount to add to the counter that [`crate::rows::garbage`] reads.
     garbage: u64,
@@ -77,20 +78,27 @@ impl Projector {
     pub fn apply_statements(&mut self, ledger: ErasureLedger) {
         let before = self.views.origins.replace_erasure_ledger(ledger.clone());
         for (log, origin) in self.views.origins.all().iter() {
-            let (previous, current) = (before.for_member(origin.member), ledger.for_member(origin.member));
-            if Arc::ptr_eq(previous, current) {
-                continue;
-            }
-            let erased = current.erased_from(*log, Seq(0)).filter(|(change, _)| !previous.erased.contains_key(change));
-            self.removal_work.erasure.extend(
-                BTreeSet::from_iter(erased.map(|(change, _)| change.seq.0))
-                    .into_iter()
-                    .enumerate()
-                    .map(|(nth, seq)| ErasureStep::Erase(nth, *log, seq)),
-            );
-            if current.pruned.ranges_from(*log, 0).ne(previous.pruned.ranges_from(*log, 0)) {
-                self.removal_work.erasure.retain(|step| !matches!(step, ErasureStep::Prune(other, _) if other == log));
-                self.removal_work.erasure.insert(ErasureStep::Prune(*log, 0));
+            let member = origin.member;
+            for (previous, current) in [
+                (before.for_member(member), ledger.for_member(member)),
+                (before.deleted(member), ledger.deleted(member)),
+            ] {
+                if Arc::ptr_eq(previous, current) {
+                    continue;
+                }
+                let erased =
+                    current.erased_from(*log, Seq(0)).filter(|(change, _)| !previous.erased.contains_key(change));
+                self.removal_work.erasure.extend(
+                    BTreeSet::from_iter(erased.map(|(change, _)| change.seq.0))
+                        .into_iter()
+                        .enumerate()
+                        .map(|(nth, seq)| ErasureStep::Erase(nth, *log, seq)),
+                );
+                if current.pruned.ranges_from(*log, 0).ne(previous.pruned.ranges_from(*log, 0)) {
+                    let queue = &mut self.removal_work.erasure;
+                    queue.retain(|step| !matches!(step, ErasureStep::Prune(other, _) if other == log));
+                    queue.insert(ErasureStep::Prune(*log, 0));
+                }
             }
         }
         if self.has_removal_work() {
@@ -109,9 +117,19 @@ impl Projector {
         matches!(self.removal_work.erasure.first(), Some(ErasureStep::Erase(..)))
     }
 
+    /// Returns whether pruned changes may still be visible.
+    pub fn is_pruning(&self) -> bool {
+        self.removal_work.erasure.iter().any(|step| matches!(step, ErasureStep::Prune(..)))
+    }
+
     pub(super) fn after_removal(&mut self, projected: &ProjectedChunk) {
         if let Some(ledger) = &projected.erasure_ledger {
             self.apply_statements(ledger.clone());
+        }
+        if let Some(progress) = &projected.deletion_progress {
+            self.views.origins.set_deletion_progress(progress.clone());
+            // Refetched entries replace incomplete copies.
+            self.views.clear_entry_cache();
         }
         if let Some((done, next)) = projected.erasure_step {
             self.removal_work.erasure.remove(&done);
@@ -136,8 +154,8 @@ impl Projector {
         let mut round =
             Round::new(self.views.clone(), self.views.reader.snapshot()?, &batch, 0, me, next, &self.state, &skipped);
         (round.now, round.watermark) = (now, self.expiry.watermark);
-        let mut work =
-            ErasureRound { round, ledger: self.views.origins.erasure_ledger(), records: BTreeSet::new(), garbage: 0 };
+        round.ledger = self.views.origins.erasure_ledger();
+        let mut work = ErasureRound { round, records: BTreeSet::new(), garbage: 0 };
         let rest = match step {
             ErasureStep::Erase(_, log, seq) => (!self.drop_at(&mut work, log, Seq(seq))?).then_some(step),
             ErasureStep::Prune(log, from) => {
@@ -145,7 +163,9 @@ impl Projector {
             }
             ErasureStep::Sweep(after) => self.sweep(&mut work, after)?.map(ErasureStep::Sweep),
         };
-        let ErasureRound { mut round, garbage, .. } = work;
+        let ErasureRound { mut round, garbage, records } = work;
+        round.parts.retain(|alert, _| !records.contains(alert));
+        self.emit_part_notices(&mut round)?;
         round.out.erasure_step = Some((step, rest));
         if garbage > 0 {
             let sum = crate::rows::garbage(&self.views.reader)?.saturating_add(garbage);
@@ -156,7 +176,8 @@ impl Projector {
 
     /// Drops the next pruned entries of `log`. Returns the sequence number to resume at, or `None` when done.
     fn prune(&mut self, work: &mut ErasureRound<'_>, log: LogId, mut from: u64) -> Result<Option<u64>> {
-        let dropped = work.ledger.for_member(self.views.origins.get(&log).context("unknown log")?.member).clone();
+        let member = self.views.origins.get(&log).context("unknown log")?.member;
+        let dropped = work.round.ledger.for_member(member).clone();
         let next_stored = |work: &ErasureRound<'_>, from| {
             work.round.snapshot.entries(log, Seq(from), Seq(u64::MAX), PageLimits::rows(1)).map(|page| page.last)
         };
@@ -164,7 +185,7 @@ impl Projector {
             let Some(seq) =
                 dropped.pruned.next_touched(log, from).map(|from| next_stored(work, from)).transpose()?.flatten()
             else {
-                let kept = dropped.pruned.next_kept(log, 0);
+                let kept = work.round.ledger.deleted(member).pruned.next_kept(log, 0);
                 if kept > 0 && next_stored(work, kept)?.is_none() && !self.views.origins.forks().contains_key(&log) {
                     return Ok((!self.delete_log(&mut work.round, log)?).then_some(from));
                 }
@@ -192,27 +213,18 @@ impl Projector {
         Ok(is_done)
     }
 
-    /// Drops the erased and pruned changes at `seq` in every branch of `log`.
+    /// Hides the erased and pruned changes at `seq` in every branch of `log`, and deletes those that are due.
     ///
     /// Returns `false` if the commit is full and the call must be repeated.
     fn drop_at(&mut self, work: &mut ErasureRound<'_>, log: LogId, seq: Seq) -> Result<bool> {
         let origin = self.views.origins.get(&log).context("unknown log")?;
-        let dropped = work.ledger.for_member(origin.member).clone();
+        let deleted = work.round.ledger.deleted(origin.member).clone();
         // Keep these entries: nodes compare a fork by the headers from the end of its trunk onwards.
         let is_forked =
             self.views.origins.forks().get(&log).is_some_and(|fork_seq| seq.0.saturating_add(1) >= *fork_seq);
-        let strays =
-            if is_forked { work.round.snapshot.strays(log, PageLimits::rows(STRAYS_MAX))?.rows } else { Vec::new() };
-        let mut is_deleted = !is_forked && dropped.pruned.has_entry(log, seq.0);
-        for stored in
-            strays.iter().filter(|stray| stray.seq == seq).map(|stray| stray_log(log, stray.hash)).chain([log])
-        {
-            let decoded = match self.views.entry(&work.round.snapshot, stored, seq) {
-                Ok(decoded) => decoded,
-                Err(error) if error.is_io() => return Err(error),
-                // The entry has not arrived or is corrupt. In the latter case, the sweep finds its rows.
-                Err(_) => continue,
-            };
+        let mut is_deleted = !is_forked && deleted.pruned.has_entry(log, seq.0);
+        // If an entry is corrupt, the sweep finds its rows.
+        for decoded in self.views.branches(&work.round.snapshot, log, seq)? {
             if decoded.entry.header.is_announcement() {
                 // Other entries may still need the key, whatever the statements say.
                 is_deleted = false;
@@ -221,7 +233,7 @@ impl Projector {
             let (mut entry, mut garbage) = (decoded.entry.clone(), 0_u64);
             for (index, slot) in (0..).zip(&mut entry.changes).filter(|(_, slot)| slot.bytes().is_some()) {
                 let change = decoded.change_ref(index);
-                if !dropped.contains(&change) {
+                if !work.round.is_hidden(&decoded, index) {
                     continue;
                 }
                 if work.records.len() >= STEP_ITEMS_MAX {
@@ -230,15 +242,20 @@ impl Projector {
                 if let Some(record) = decoded.change(index).ok().and_then(|change| record_of(&change, &decoded)) {
                     self.drop_from(work, record)?;
                 }
+                let is_due = deleted.contains(&change);
+                work.round.mark_grace_period(&decoded, index, !is_due)?;
+                if !is_due {
+                    continue;
+                }
                 slot.erase();
-                garbage = if dropped.erased.contains_key(&change) { u64::MAX } else { garbage.saturating_add(1) };
+                garbage = if deleted.erased.contains_key(&change) { u64::MAX } else { garbage.saturating_add(1) };
             }
             work.garbage = work.garbage.saturating_add(garbage);
             if is_deleted {
                 self.delete_sealing_rows(&mut work.round, &decoded);
             } else if garbage > 0 {
                 work.round.out.commit.entries.push(EntryRow {
-                    log: stored,
+                    log: decoded.stored,
                     seq,
                     bytes: pack_entry(&mut self.packer, &entry),
                 });
@@ -255,13 +272,14 @@ impl Projector {
         if work.records.contains(&record) {
             return Ok(());
         }
-        let rebuilt =
-            catch_unwind(AssertUnwindSafe(|| self.rebuild_without_dropped(&work.round.snapshot, &work.ledger, record)));
+        let rebuilt = catch_unwind(AssertUnwindSafe(|| {
+            self.rebuild_without_dropped(&work.round.snapshot, &work.round.ledger, record)
+        }));
         match rebuilt.unwrap_or_else(|_| Err(ProjectionError::corrupt("panic while rebuilding the record"))) {
             Ok(None) => {}
             Ok(Some(rebuilt)) => {
                 work.records.insert(record);
-                rebuilt.write(&mut work.round, &work.ledger, record)?;
+                rebuilt.write(self, &mut work.round, record)?;
             }
             Err(error) if error.is_io() => return Err(error),
             Err(error) => {
@@ -321,30 +339,35 @@ impl Projector {
     /// A row of a dropped change remains only if its entry could not be read or decrypted. The store is then flagged
     /// for a rebuild.
     fn sweep(&self, work: &mut ErasureRound<'_>, after: Position) -> Result<Option<Position>> {
-        let Round { snapshot, out, .. } = &mut work.round;
+        let Round { snapshot, out, ledger, .. } = &mut work.round;
         let page = snapshot.stream_after(after, SWEEP_ROWS)?;
         for row in &page.rows {
-            let dropped = self.views.origins.get(&row.log).map(|origin| work.ledger.for_member(origin.member));
-            let is_pruned = match dropped {
-                Some(dropped) => dropped.pruned.has_change(row.log, row.seq, row.change_index),
+            let member = self.views.origins.get(&row.log).map(|origin| origin.member);
+            let is_deleted = match member {
+                Some(member) => ledger.deleted(member).pruned.has_change(row.log, row.seq, row.change_index),
                 None => {
-                    work.ledger.iter().any(|(_, any)| any.pruned.has_entry(row.log, row.seq.0))
+                    ledger.iter().any(|(_, any)| any.pruned.has_entry(row.log, row.seq.0))
                         && matches!(snapshot.entry(row.log, row.seq), Ok(None))
                 }
             };
-            let is_erased = || {
-                dropped.is_some_and(|dropped| dropped.touches(row.log, row.seq))
-                    && self
-                        .views
-                        .entry(snapshot, row.log, row.seq)
-                        .map_or_else(|error| !error.is_io(), |entry| entry.is_dropped(row.change_index))
+            let is_hidden = || {
+                let hidden = member.map(|member| ledger.for_member(member));
+                hidden.filter(|hidden| hidden.touches(row.log, row.seq)).is_some_and(|hidden| {
+                    let entry = self.views.entry(snapshot, row.log, row.seq);
+                    entry.map_or_else(
+                        |error| !error.is_io(),
+                        |entry| hidden.contains(&entry.change_ref(row.change_index)),
+                    )
+                })
             };
             if row.is_notice() {
-                let is_erasure_notice = event_type(row.kind).is_some_and(EventType::is_retraction);
-                if is_pruned || !(is_erasure_notice || has_position(snapshot, row.record)?) {
+                let is_retraction = event_type(row.kind).is_some_and(EventType::is_retraction);
+                let is_gone = !has_position(snapshot, row.record)?;
+                if is_deleted || (is_gone && !is_retraction) {
                     out.commit.deleted.stream.push(row.position);
+                    out.pruned.extend((is_gone && is_retraction).then_some(row.record));
                 }
-            } else if is_pruned || is_erased() {
+            } else if is_deleted || is_hidden() {
                 self.views.reader.report_inconsistency();
             }
         }
@@ -353,7 +376,7 @@ impl Projector {
 }
 
 impl RebuiltRecord {
-    fn write(self, round: &mut Round<'_>, ledger: &ErasureLedger, record: RecordId) -> Result<()> {
+    fn write(self, projector: &Projector, round: &mut Round<'_>, record: RecordId) -> Result<()> {
         let view = self.after.view();
         self.digest_item.iter().for_each(|item| round.digest.remove(item));
         if let Some(before) = &self.before {
@@ -361,13 +384,13 @@ impl RebuiltRecord {
             decrement_count(&mut round.out.state, before.kind());
         }
         if view.is_none() {
-            self.emit_removal(round, ledger, record)?;
+            self.emit_removal(projector, round, record)?;
         }
         let mut state =
             RecordState::new(IdRow { created: Position(0), latest: Position(0), ..self.id }, Some(self.after));
         (state.is_edited, state.is_changed) = (true, true);
         state.pending_updates.extend(self.dropped_pending.into_iter().map(|key| (key, None)));
-        let deleted = &mut round.out.commit.deleted;
+        let (deleted, mut latest) = (&mut round.out.commit.deleted, None);
         for (row, entry, change) in self.rows {
             let (index, id) = (row.change_index, entry.change_id(row.change_index));
             let is_kept = view.is_some() && change.is_some() && !self.missing.contains_key(&id);
@@ -378,6 +401,7 @@ impl RebuiltRecord {
             if is_kept {
                 state.id.latest = row.position;
                 state.id.created = if state.id.created == Position(0) { row.position } else { state.id.created };
+                latest = Some((row, entry));
                 continue;
             }
             deleted.stream.push(row.position);
@@ -390,9 +414,13 @@ impl RebuiltRecord {
             }
         }
         if let Some(view) = &view {
-            // Emit no event: the owner's statement is on its way and will remove the record.
-            state.set_view(round, record, view);
+            let payload = state.set_view(round, record, view);
             increment_count(&mut round.out.state, view, 1);
+            if let Some((row, entry)) = latest.filter(|_| state.digest_item != self.digest_item) {
+                let before = self.before.as_ref().map(|before| expiry::summary(before, round.watermark));
+                let before = before.filter(|before| Some(*before) != payload.now);
+                emit_notice(round, &entry, &row, updated_type(view), EventPayload { before, ..payload })?;
+            }
         } else if !self.has_pending && state.pending_updates.values().all(Option::is_none) {
             round.out.commit.index.extend(state.pending_updates.into_keys().map(|key| (key, None)));
             round.out.commit.ids.push((record, IdRow::DELETED));
@@ -402,31 +430,67 @@ impl RebuiltRecord {
         Ok(())
     }
 
-    /// Emits a retraction if the record was visible and is erased. A pruned record ended long ago and gets no event.
-    fn emit_removal(&self, round: &mut Round<'_>, ledger: &ErasureLedger, record: RecordId) -> Result<()> {
+    /// Reports a record that is no longer visible, unless it is an alert that ended long ago and is pruned. Suspends the
+    /// deletion if a checkpoint hides an active record.
+    fn emit_removal(&self, projector: &Projector, round: &mut Round<'_>, record: RecordId) -> Result<()> {
         let Some(before) = &self.before else { return Ok(()) };
-        let erased = self.rows.iter().find(|(row, entry, _)| {
-            ledger.for_member(entry.origin.member).erased.contains_key(&entry.change_ref(row.change_index))
-        });
-        let Some((first, entry, _)) = erased.filter(|_| before.kind() != RecordKind::Part) else {
+        let Some((first, entry, _)) = self.rows.iter().find(|(_, _, change)| change.is_none()) else { return Ok(()) };
+        let (change, member) = (entry.change_ref(first.change_index), entry.origin.member);
+        let hidden = round.ledger.for_member(member).clone();
+        let mut summary = expiry::summary(before, round.watermark);
+        let (is_open, is_active) = match before {
+            View::Alert(alert) => {
+                let is_open = (alert.status == AlertStatus::Active || alert.cancel_disputed) && !summary.is_expired;
+                (is_open, is_open && !alert.expired_at(round.now))
+            }
+            View::Contact(_) => (true, true),
+            View::Part(part) => {
+                round.parts.insert(part.alert, record);
+                round.out.pruned.push(record);
+                return Ok(());
+            }
+        };
+        let is_erased = hidden.erased.contains_key(&change);
+        if is_active && !is_erased && !round.ledger.deleted(member).contains(&change) {
+            let checkpoints = hidden.checkpoints.iter();
+            for (by, _) in checkpoints.filter(|(_, pruned)| pruned.has_change(change.log, change.seq, change.index)) {
+                *projector.progress_mut(round).suspended.entry(by.id).or_default() += 1;
+            }
+        }
+        let is_recent = self.rows.last().is_some_and(|(row, _, _)| row.received.plus(RECENT_EVENT_MS) > round.now);
+        if !(is_erased || is_open || is_recent) {
             round.out.pruned.push(record);
             return Ok(());
-        };
-        let mut summary = expiry::summary(before, round.watermark);
+        }
         summary.text_hash = 0;
-        let kind = event_kind(retraction_of(&summary)) | StreamRow::NOTICE;
-        let row = StreamRow {
-            position: round.next,
-            kind,
-            summary: summary.to_bytes(),
-            before: None,
-            received: round.now,
-            ..*first
-        };
-        round.next.0 += 1;
-        round.out.events.push(entry.event(&row, None, tombstone_json(record, before.kind()))?);
-        round.out.commit.stream.push(row);
+        let view = tombstone_json(record, before.kind());
         round.out.hidden.push(record);
-        Ok(())
+        let payload = EventPayload { now: None, before: None, retracted: Some(summary), view };
+        emit_notice(round, entry, first, retraction_of(&summary), payload)
     }
+}
+
+/// Emits a notice that refers to the same change as `about`. The changes of parts get none.
+fn emit_notice(
+    round: &mut Round<'_>,
+    entry: &DecodedEntry,
+    about: &StreamRow,
+    event_type: EventType,
+    payload: EventPayload,
+) -> Result<()> {
+    let summary = payload.retracted.or(payload.now);
+    let Some(summary) = summary.filter(|summary| summary.record_kind != RecordKind::Part) else { return Ok(()) };
+    let row = StreamRow {
+        position: round.next,
+        kind: event_kind(event_type) | StreamRow::NOTICE,
+        summary: summary.to_bytes(),
+        before: payload.before.map(|before| before.to_bytes()),
+        received: round.now,
+        ..*about
+    };
+    round.next.0 += 1;
+    round.out.events.push(entry.event(&row, payload.now, payload.view)?);
+    round.out.list_updates.extend(payload.now.map(|now| (row.record, row.position, now)));
+    round.out.commit.stream.push(row);
+    Ok(())
 }

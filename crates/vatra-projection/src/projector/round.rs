@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use vatra_model::change::record_id;
+use vatra_model::erasure::ErasureLedger;
 use vatra_model::view::{Digest, Summary, View};
 use vatra_model::{Change, NodeKey, Op, Position, RecordId, RecordKind, SectionId, Value, WallMs};
 use vatra_record::{MissingDependency, Record};
@@ -61,6 +62,8 @@ pub(super) struct Round<'b> {
     repaired_records: BTreeSet<RecordId>,
     /// The expiry watermark.
     pub(super) watermark: Expiry,
+    /// The statements in effect, including those of this batch.
+    pub(super) ledger: ErasureLedger,
     /// Alerts whose parts have changed, each mapped to one of those parts.
     pub(super) parts: BTreeMap<RecordId, RecordId>,
 }
@@ -102,6 +105,7 @@ impl<'b> Round<'b> {
                 hidden: Vec::new(),
                 pruned: Vec::new(),
                 erasure_ledger: batch.removals.clone(),
+                deletion_progress: None,
                 erasure_step: None,
                 next_expiry: None,
                 retraction: None,
@@ -115,6 +119,7 @@ impl<'b> Round<'b> {
             retracted: 0,
             repaired_records: BTreeSet::new(),
             watermark: Expiry::FIRST,
+            ledger: ErasureLedger::default(),
             parts: BTreeMap::new(),
         }
     }
@@ -134,6 +139,12 @@ impl<'b> Round<'b> {
     pub(super) fn is_full(&self) -> bool {
         let changes = self.out.commit.stream.len() + self.parts.len();
         changes >= CHUNK_CHANGES + self.unblocked + self.retracted || self.bytes >= CHUNK_BYTES
+    }
+
+    /// Returns whether a valid statement hides change `index` of `decoded`.
+    pub(super) fn is_hidden(&self, decoded: &DecodedEntry, index: u16) -> bool {
+        let (hidden, header) = (self.ledger.for_member(decoded.origin.member), &decoded.entry.header);
+        hidden.touches(header.log, header.seq) && hidden.contains(&decoded.change_ref(index))
     }
 
     /// Quarantines one change, or the whole entry if `index` is `WHOLE_ENTRY`.

@@ -92,6 +92,8 @@ impl Projector {
         out.commit
             .meta
             .extend(out.erasure_ledger.as_ref().map(|ledger| (crate::rows::ERASURE_LEDGER, ledger.encode())));
+        let progress = out.deletion_progress.as_ref();
+        out.commit.meta.extend(progress.map(|progress| (crate::rows::DELETION_PROGRESS, progress.encode())));
         if let Some((incarnation, opened, cause)) = round.batch.incarnation {
             let row = IncarnationRow { number: incarnation, opened, boot: self.incarnation.boot };
             out.commit.meta.push((MetaKey::INCARNATION, codec::encode(&row)));

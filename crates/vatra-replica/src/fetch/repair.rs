@@ -41,7 +41,7 @@ const ROUNDS_UNTIL_LOST: u32 = 4;
 pub(crate) struct Repair {
     corrupt_entries: BTreeMap<(LogId, u64), CorruptEntry>,
     /// In-flight repair requests, by peer and request ID.
-    requests: BTreeSet<(NodeKey, u32)>,
+    pub(super) requests: BTreeSet<(NodeKey, u32)>,
     /// The time of the next poll.
     due: Option<MonoMs>,
 }

@@ -1,15 +1,17 @@
 //! The effect of erasure and pruning statements on logs (docs/reference/protocol.md, section 14).
 //!
-//! Heights skip pruned entries, and a fully pruned log is removed from memory.
+//! Heights skip pruned entries, and a fully pruned log leaves the frontier. Both are undone if the statement becomes
+//! void.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use vatra_model::charter::MemberRole;
-use vatra_model::erasure::ErasureLedger;
-use vatra_model::{CheckedEntry, EntryHash, Head, LogId};
+use vatra_model::charter::{Charter, MemberRole};
+use vatra_model::erasure::{ChangeRef, ERASED_MAX, ErasureLedger};
+use vatra_model::{ChangeId, CheckedEntry, EntryHash, Head, LogId};
 
 use super::{Fork, LogState, Logs};
-use crate::input::{Effect, IncarnationReason, Now};
+use crate::input::{Effect, Event, IncarnationReason, Now};
 use crate::replica::Replica;
 
 impl LogState {
@@ -44,12 +46,27 @@ impl LogState {
 
 impl Logs {
     /// Records the erasure and pruning statements in `entry` if its origin may issue them. Returns whether any was new.
-    fn learn(&mut self, entry: &CheckedEntry) -> bool {
+    fn learn(&mut self, entry: &CheckedEntry, charter: &Charter, effects: &mut Vec<Effect>) -> bool {
         let may_issue = |state: &&LogState| state.checked.role == MemberRole::Member && self.covers(entry);
-        let state = self.logs.get(&entry.header().log).filter(may_issue);
-        state.is_some_and(|state| {
-            self.removals.apply_entry(state.member(), entry, state.contains_durable(entry.header().seq.0))
-        })
+        let (log, seq) = (entry.header().log, entry.header().seq);
+        let Some(state) = self.logs.get(&log).filter(may_issue) else { return false };
+        let (has_changed, invalid) = self.removals.apply_entry(state.checked.writer(), entry, charter);
+        if !state.contains(seq.0) {
+            effects
+                .extend(invalid.into_iter().map(|reason| Effect::Event(Event::InvalidStatement { log, seq, reason })));
+        }
+        has_changed
+    }
+
+    /// Remembers the changes that a peer omitted from `entry` without a valid statement, for the operator to confirm.
+    pub(crate) fn record_omissions(&mut self, entry: &CheckedEntry) {
+        let Some(state) = self.logs.get(&entry.header().log) else { return };
+        for (_, index, _) in entry.changes().filter(|(_, _, bytes)| bytes.is_none()) {
+            let change = ChangeRef::of(entry.entry(), &entry.hash(), index);
+            if !state.removals.contains(&change) && self.omitted.len() < ERASED_MAX {
+                self.omitted.insert(change);
+            }
+        }
     }
 
     fn apply_statements(&mut self) {
@@ -61,6 +78,31 @@ impl Logs {
             state.update_fork_head();
             self.touched.insert(*log);
         }
+        let is_absent = |change: &ChangeRef| {
+            let state = self.logs.get(&change.log);
+            state.is_some_and(|state| !state.contains(change.seq.0) && !state.removals.contains(change))
+        };
+        self.omitted.retain(is_absent);
+    }
+
+    /// Returns the fully pruned logs whose bytes are not deleted yet.
+    pub(crate) fn dormant(&self) -> impl Iterator<Item = (&LogId, &LogState)> {
+        self.dormant.iter().filter(|(log, _)| !self.logs.contains_key(log))
+    }
+
+    /// Reinstates the logs that are no longer fully pruned and returns their IDs. Drops those that are deleted.
+    fn wake_dormant_logs(&mut self) -> Vec<LogId> {
+        let mut woken = Vec::new();
+        for (log, mut state) in std::mem::take(&mut self.dormant) {
+            state.removals = self.removals.for_member(state.member()).clone();
+            if !state.is_fully_pruned() {
+                self.logs.entry(log).or_insert(state);
+                woken.push(log);
+            } else if self.removals.deleted(state.member()).pruned.next_kept(log, 0) < state.accepted.height {
+                self.dormant.insert(log, state);
+            }
+        }
+        woken
     }
 
     /// Returns the removal state for the next batch, if it has changed since the last call.
@@ -68,10 +110,10 @@ impl Logs {
         std::mem::take(&mut self.has_new_statements).then(|| self.removals.clone())
     }
 
-    /// Returns `entry` without its erased changes, in the form that may be stored and forwarded.
+    /// Returns `entry` without its deleted changes, in the form that may be stored and forwarded.
     pub(crate) fn stripped(&self, entry: Arc<CheckedEntry>) -> Arc<CheckedEntry> {
         match self.get(&entry.header().log) {
-            Some(state) => state.removals.strip(entry),
+            Some(state) => self.removals.deleted(state.member()).strip(entry),
             None => entry,
         }
     }
@@ -88,9 +130,9 @@ impl Replica {
     ///
     /// Call this after startup, and before reporting [`crate::Input::PersistFailed`].
     pub fn restore_removals(&mut self, removals: ErasureLedger, effects: &mut Vec<Effect>) {
-        (self.logs.removals, self.logs.has_new_statements) = (removals, false);
-        self.logs.apply_statements();
-        self.abandon_pruned_logs(effects);
+        self.logs.removals = removals;
+        self.logs.has_new_statements = self.logs.removals.apply_charter(self.trust.charter());
+        self.apply_removals(effects);
         self.remove_fully_pruned_logs();
     }
 
@@ -99,11 +141,44 @@ impl Replica {
     /// Statements take effect before any entry of the same frame is ingested, even if their own entry then exceeds a
     /// quota.
     pub(crate) fn learn_statements(&mut self, entries: &[Arc<CheckedEntry>], effects: &mut Vec<Effect>) {
-        if entries.iter().filter(|entry| self.logs.learn(entry)).count() > 0 {
+        if entries.iter().filter(|entry| self.logs.learn(entry, self.trust.charter(), effects)).count() > 0 {
             self.logs.has_new_statements = true;
-            self.logs.apply_statements();
-            self.abandon_pruned_logs(effects);
+            self.apply_removals(effects);
         }
+    }
+
+    /// Checks the statements against a newly installed charter, and undoes those that it makes void.
+    pub(crate) fn apply_charter_to_statements(&mut self, effects: &mut Vec<Effect>) {
+        if self.logs.removals.apply_charter(self.trust.charter()) {
+            self.logs.has_new_statements = true;
+            self.apply_removals(effects);
+        }
+    }
+
+    /// Handles [`crate::Input::UpdateStatements`].
+    pub(crate) fn update_statements(
+        &mut self,
+        due: &BTreeSet<ChangeId>,
+        replaced: &BTreeSet<ChangeId>,
+        effects: &mut Vec<Effect>,
+    ) {
+        if self.logs.removals.update(due, replaced) {
+            self.logs.has_new_statements = true;
+            self.apply_removals(effects);
+        }
+    }
+
+    fn apply_removals(&mut self, effects: &mut Vec<Effect>) {
+        for log in self.logs.wake_dormant_logs() {
+            self.end_log(&log);
+        }
+        self.logs.apply_statements();
+        self.abandon_pruned_logs(effects);
+    }
+
+    /// Returns the changes of this member that peers omitted from entries without a valid statement.
+    pub fn omitted_changes(&self) -> impl Iterator<Item = &ChangeRef> {
+        self.logs.omitted.iter()
     }
 
     /// Starts a new incarnation if our log is pruned at or beyond its head. A stale store would otherwise write
@@ -122,7 +197,11 @@ impl Replica {
     fn remove_fully_pruned_logs(&mut self) {
         let closed = self.logs.iter().filter(|(_, state)| state.is_fully_pruned()).map(|(log, _)| *log);
         for log in Vec::from_iter(closed) {
-            self.logs.logs.remove(&log);
+            if let Some(mut state) = self.logs.logs.remove(&log) {
+                // Its staged entries are dropped below.
+                state.accepted = state.durable;
+                self.logs.dormant.insert(log, state);
+            }
             self.writes.retain_of(&log, |_| false);
             self.cap_peer_heights(&log, 0);
         }

@@ -36,6 +36,12 @@ impl Peers {
             .collect()
     }
 
+    /// Returns the highest height of `log` in the last frontier received from any linked peer.
+    pub(crate) fn highest_in_frontiers(&self, log: &vatra_model::LogId) -> u64 {
+        let received = self.greeted().filter_map(|(key, _)| self.cache.get(key)?.received.as_ref());
+        received.filter_map(|received| Some(received.frontier.0.get(log)?.height)).max().unwrap_or(0)
+    }
+
     /// Records that the peer has the same frontier as this node.
     pub(super) fn record_equal_frontier(&mut self, now: Now, peer: NodeKey, frontier: Frontier) {
         let snapshot = self.cache.snapshot(frontier);

@@ -271,6 +271,7 @@ impl Replica {
         self.gossip.retain_admitted(&self.trust);
         let named = &self.trust.charter().current().members;
         self.fetch.rates.retain(|member| named.iter().any(|named| named.code == *member));
+        self.apply_charter_to_statements(effects);
         self.apply_charter_to_logs(now, effects);
         self.writes.stage_charter(bytes);
         self.gossip.schedule.charter_changed();

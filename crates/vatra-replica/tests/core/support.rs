@@ -97,6 +97,7 @@ pub(crate) fn charter(members: u8) -> Charter {
         cuts: Vec::new(),
         groups: Default::default(),
         retention: None,
+        grace_seconds: None,
     };
     Charter::from_first_epoch(signed(epoch, members)).expect("all members have signed")
 }
@@ -138,6 +139,7 @@ pub(crate) fn promoted() -> (Charter, Charter) {
         cuts: Vec::new(),
         groups: Default::default(),
         retention: None,
+        grace_seconds: None,
     };
     let before = Charter::from_first_epoch(signed(epoch, 2)).expect("all full members have signed");
     let after = next_epoch(&before, 2, |epoch| epoch.members[2].role = MemberRole::Member);

@@ -24,7 +24,9 @@ impl Command {
     pub(crate) fn scope(&self) -> Scope {
         match self {
             Command::Found { .. } | Command::LeaseSerials { .. } => Scope::Counters,
-            Command::Claim { alert, .. } | Command::Release { alert, .. } => Scope::Claim(*alert),
+            Command::Claim { alert, .. } | Command::Release { alert, .. } | Command::EraseClaim { alert } => {
+                Scope::Claim(*alert)
+            }
             Command::Put { name, .. }
             | Command::Remove { name, .. }
             | Command::Acknowledge { name, .. }
@@ -66,9 +68,9 @@ impl Subscription {
 }
 
 impl Claim {
-    /// Returns the fields in order of precedence: a later claim wins, then a release, then a renewal.
-    fn precedence(&self) -> (u64, bool, WallMs, &str, &str, WallMs) {
-        (self.token, self.is_released, self.until, &self.by, &self.node, self.since)
+    /// Returns the fields in order of precedence: a later claim wins, then an erasure, then a release, then a renewal.
+    fn precedence(&self) -> (u64, bool, bool, WallMs, &str, &str, WallMs) {
+        (self.token, self.by.is_empty(), self.is_released, self.until, &self.by, &self.node, self.since)
     }
 }
 

@@ -219,6 +219,7 @@ fn states() -> impl Strategy<Value = SiteState> {
                 1 => remove(&mut state, &name, now),
                 2 => state.apply(Command::Acknowledge { name, generation, place: StreamPosition::default(), report }),
                 3 => state.apply(claim(&name, now, token)),
+                4 if token.is_some_and(|token| token % 2 == 0) => state.apply(Command::EraseClaim { alert: ALERT }),
                 4 => state.apply(Command::Release { alert: ALERT, token: token.unwrap_or(0) }),
                 5 => state.apply(Command::LeaseSerials { year: 2026, count: 1, from: now }),
                 6 | 7 => {

@@ -24,7 +24,9 @@ use super::input::read_charter;
 use super::print::{self, Printer};
 use super::reload;
 use super::target::Target;
-use crate::founding::charter_changes::{describe_member_cut, describe_retention, describe_revocation, revoked_nodes};
+use crate::founding::charter_changes::{
+    describe_grace, describe_member_cut, describe_retention, describe_revocation, revoked_nodes,
+};
 use crate::founding::{
     CharterDraft, PublicMember, current_charter, fingerprint_of, install_charter, is_draft, is_request, write_public,
 };
@@ -60,6 +62,13 @@ pub(crate) enum CharterCommand {
         /// Members that pruning does not wait for, because they are permanently offline (comma-separated).
         #[arg(long, value_name = "MEMBER", value_delimiter = ',', requires = "time")]
         waive: Vec<MemberCode>,
+    },
+    /// Set the grace period in a draft, during which revoking the signer restores erased and pruned records.
+    Grace {
+        /// Charter draft file.
+        draft: PathBuf,
+        /// Grace period, such as 14d. Omit it for the default of 7 days.
+        time: Option<humantime::Duration>,
     },
     /// Revoke a node key in a draft (queries a running node for the last valid entries).
     Revoke(revoke::RevokeArgs),
@@ -155,6 +164,12 @@ pub(crate) fn run(command: CharterCommand, target: &Target, out: &mut Printer) -
             draft.set_retention(
                 time.map(|time| Retention { seconds: time.as_secs().try_into().unwrap_or(u32::MAX), waived: waive }),
             )?;
+            draft.replace(&path)?;
+            print_draft(&draft, target, out)
+        }
+        CharterCommand::Grace { draft: path, time } => {
+            let mut draft = CharterDraft::read(&path)?;
+            draft.set_grace(time.map(|time| time.as_secs().try_into().unwrap_or(u32::MAX)))?;
             draft.replace(&path)?;
             print_draft(&draft, target, out)
         }
@@ -290,6 +305,7 @@ fn show(args: &ShowArgs, target: &Target, out: &mut Printer) -> anyhow::Result<E
             "hash": hex::encode(charter.hash()), "founding_hash": hex::encode(charter.founding_hash()),
             "members": members_json(&current.members), "revoked": revoked_json(&revocations, &certificates),
             "cuts": cuts_json(&cuts), "groups": current.groups, "retention": current.retention,
+            "grace_seconds": current.grace_ms() / 1_000,
         }))?;
         return Ok(Exit::Success);
     }
@@ -299,6 +315,7 @@ fn show(args: &ShowArgs, target: &Target, out: &mut Printer) -> anyhow::Result<E
         out.line(&format!("group @{name}: {members}"))?;
     }
     out.line(&describe_retention(current.retention.as_ref()))?;
+    out.line(&describe_grace(current.grace_seconds))?;
     print_members(&current.members, out)?;
     for epoch in charter.epochs().iter().map(SignedEpoch::epoch) {
         let mut lines = epoch.cuts.iter().flat_map(describe_member_cut);

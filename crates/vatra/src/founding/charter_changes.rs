@@ -20,7 +20,17 @@ pub(crate) fn changes(
     certificates: &[NodeCertificate],
 ) -> Vec<String> {
     // The number and the previous hash are not chosen by the drafter: they follow from `before`.
-    let CharterEpoch { epoch: _, previous: _, federation, members, revocations, cuts, groups, retention } = after;
+    let CharterEpoch {
+        epoch: _,
+        previous: _,
+        federation,
+        members,
+        revocations,
+        cuts,
+        groups,
+        retention,
+        grace_seconds,
+    } = after;
     let mut changes = Vec::new();
     if let Some(before) = before.filter(|before| before.federation != *federation) {
         changes.push(format!("the federation is renamed from {:?} to {federation:?}", before.federation));
@@ -56,6 +66,10 @@ pub(crate) fn changes(
     if previous != retention.as_ref() {
         let (new, old) = (describe_retention(retention.as_ref()), describe_retention(previous));
         changes.push(format!("{new} (until now, {old})"));
+    }
+    let previous = before.and_then(|before| before.grace_seconds);
+    if previous != *grace_seconds {
+        changes.push(format!("{} (until now, {})", describe_grace(*grace_seconds), describe_grace(previous)));
     }
     changes.extend(revocations.iter().map(|revocation| describe_revocation(revocation, certificates)));
     changes.extend(cuts.iter().flat_map(describe_member_cut));
@@ -163,15 +177,25 @@ pub(crate) fn abbreviate(items: impl ExactSizeIterator<Item = String>) -> String
     if hidden == 0 { shown } else { format!("{shown} and {hidden} more") }
 }
 
+/// Describes a grace period.
+pub(crate) fn describe_grace(seconds: Option<u32>) -> String {
+    let time = format_period(seconds.unwrap_or(vatra_model::charter::GRACE_SECONDS_DEFAULT));
+    format!("erased and pruned records are deleted after a grace period of {time}")
+}
+
+fn format_period(seconds: u32) -> String {
+    match seconds {
+        1.. if seconds.is_multiple_of(86_400) => format!("{}d", seconds / 86_400),
+        _ => humantime::format_duration(std::time::Duration::from_secs(seconds.into())).to_string(),
+    }
+}
+
 /// Describes a retention policy.
 pub(crate) fn describe_retention(retention: Option<&Retention>) -> String {
     let Some(Retention { seconds, waived }) = retention else {
         return "closed and expired alerts are kept indefinitely".to_owned();
     };
-    let time = match *seconds {
-        seconds if seconds % 86_400 == 0 => format!("{}d", seconds / 86_400),
-        seconds => humantime::format_duration(std::time::Duration::from_secs(seconds.into())).to_string(),
-    };
+    let time = format_period(*seconds);
     let waived = String::from_iter(waived.iter().map(|member| format!("; pruning does not wait for {member}")));
     format!("closed and expired alerts are deleted on all nodes after {time}{waived}")
 }

@@ -42,6 +42,7 @@ pub(crate) struct CharterDraft {
     nodes: Vec<NodeHeads>,
     groups: BTreeMap<String, Audience>,
     retention: Option<Retention>,
+    grace_seconds: Option<u32>,
     /// Signed form of the epoch, present after the first signature. Its contents equal the fields above.
     signed: Option<SignedEpoch>,
 }
@@ -73,6 +74,7 @@ struct DraftFile {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     groups: BTreeMap<String, Audience>,
     retention: Option<Retention>,
+    grace_seconds: Option<u32>,
     #[serde(default, rename = "member")]
     members: Vec<DraftMember>,
     #[serde(default, rename = "revoked", skip_serializing_if = "Vec::is_empty")]
@@ -130,6 +132,7 @@ impl CharterDraft {
             nodes: Vec::new(),
             groups: BTreeMap::new(),
             retention: None,
+            grace_seconds: None,
             signed: None,
         }
     }
@@ -144,6 +147,7 @@ impl CharterDraft {
             members: current.members.clone(),
             groups: current.groups.clone(),
             retention: current.retention.clone(),
+            grace_seconds: current.grace_seconds,
             revocations: previous.own_revocations_for_epoch(),
             certificates: Vec::new(),
             nodes: Vec::new(),
@@ -211,6 +215,13 @@ impl CharterDraft {
             }
         }
         Ok(self.epoch().check()?)
+    }
+
+    /// Sets the grace period between hiding and deleting a record. `None` selects the default.
+    pub(crate) fn set_grace(&mut self, seconds: Option<u32>) -> anyhow::Result<()> {
+        self.ensure_unsigned()?;
+        self.grace_seconds = seconds;
+        Ok(())
     }
 
     /// Sets the retention policy. `None` keeps alerts indefinitely.
@@ -427,6 +438,7 @@ impl CharterDraft {
             cuts: Vec::new(),
             groups: self.groups.clone(),
             retention: self.retention.clone(),
+            grace_seconds: self.grace_seconds,
         };
         epoch.cuts = self.previous.iter().flat_map(|previous| member_cuts(previous, &epoch, &self.nodes)).collect();
         epoch
@@ -450,6 +462,7 @@ impl CharterDraft {
             nodes: file.nodes.iter().map(NodeHeads::from_file).collect::<anyhow::Result<_>>().context("node")?,
             groups: file.groups,
             retention: file.retention,
+            grace_seconds: file.grace_seconds,
             signed,
         };
         for DraftRevocation { key, certificates, .. } in &file.revocations {
@@ -481,6 +494,7 @@ impl CharterDraft {
         let file = DraftFile {
             groups: self.groups.clone(),
             retention: self.retention.clone(),
+            grace_seconds: self.grace_seconds,
             federation: self.federation.clone(),
             epoch: self.epoch_number(),
             previous: self.previous.as_ref().map(|charter| BASE64_STANDARD.encode(charter.encode())),

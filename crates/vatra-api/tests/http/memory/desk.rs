@@ -16,6 +16,7 @@ pub(super) fn charter() -> CharterStatus {
         name: "Ukraine, CERT-UA".to_owned(),
         role: "member",
         sealing_key: "ef".repeat(32),
+        root_key: "ab".repeat(32),
     };
     CharterStatus {
         federation: "test".to_owned(),

@@ -1,7 +1,7 @@
 //! Stub subscription and administration operations. The fake node does not belong to a site.
 
 use vatra_api::*;
-use vatra_api::{Administration, AuditEvent, Erasure, ExerciseStatus};
+use vatra_api::{Administration, AuditEvent, Deletion, Erasure, ExerciseStatus, OpenDeletions};
 use vatra_model::RecordId;
 use vatra_model::schema::enums::Tlp;
 use vatra_model::view::{Summary, View};
@@ -51,7 +51,33 @@ impl Administration for super::Node {
     }
 
     async fn erasure(&self, id: RecordId) -> Result<Erasure, ServiceError> {
-        Ok(Erasure { id, at: None, by: None, reason: String::new(), confirmed: 0, members: Vec::new() })
+        Ok(Erasure {
+            id,
+            at: None,
+            by: None,
+            reason: String::new(),
+            confirmed: 0,
+            members: Vec::new(),
+            deletion: Deletion::default(),
+        })
+    }
+
+    async fn delete_now(
+        &self,
+        _: &Caller,
+        _: RecordId,
+        _: Vec<vatra_model::ChangeId>,
+        _: [u8; 64],
+    ) -> Result<(), ServiceError> {
+        Ok(())
+    }
+
+    fn open_deletions(&self) -> OpenDeletions {
+        OpenDeletions::default()
+    }
+
+    async fn confirm_deletions(&self, _: &Caller) -> Result<OpenDeletions, ServiceError> {
+        Ok(OpenDeletions::default())
     }
 
     async fn exercises(&self, _: Tlp) -> Result<Vec<ExerciseStatus>, ServiceError> {

@@ -24,7 +24,10 @@ use vatra_projection::entry_codec::unpack_entry;
 use vatra_projection::incarnations::{self, IncarnationRequest};
 use vatra_projection::metrics::ProjectorMetrics;
 use vatra_projection::projector::Projector;
-use vatra_projection::rows::{IncarnationRow, current_incarnation, stored_erasure_ledger, stored_state};
+use vatra_projection::rows::{
+    DELETION_PROGRESS, IncarnationRow, current_incarnation, stored_deletion_progress, stored_erasure_ledger,
+    stored_state,
+};
 use vatra_projection::strays;
 use vatra_replica::{Batch, CheckedFork, CheckedLog, LogRow, Trust};
 use vatra_seal::SealingKeys;
@@ -230,13 +233,12 @@ fn scan_store(store: &Store, owner: StoreOwner<'_>, now: WallMs) -> anyhow::Resu
     let mut found = Vec::new();
     // If this row is corrupt, the scan below recovers its contents from the statements in the logs.
     let mut forgotten = stored_erasure_ledger(old).unwrap_or_default();
+    forgotten.apply_charter(&charter);
     let mut lost = 0;
     for (log, recovered) in &mut logs {
-        let (member, end) = (recovered.checked.certificate.member, charter.log_end(recovered.checked.writer(), log));
+        let signer = recovered.checked.writer();
         lost += scan_log(old, *log, recovered, &times, now, &mut packer, &mut |located, entry| {
-            if end.is_none_or(|end| end.covers(located.seq, entry.hash())) {
-                forgotten.apply_entry(member, entry, true);
-            }
+            forgotten.apply_entry(signer, entry, &charter);
             found.push(located);
         })?;
     }
@@ -297,7 +299,7 @@ fn replay(
             }
             batch
                 .entries
-                .push(scan.removed.for_member(logs[&entry.log].checked.certificate.member).strip(Arc::new(checked)));
+                .push(scan.removed.deleted(logs[&entry.log].checked.certificate.member).strip(Arc::new(checked)));
         }
         projector.write(store, &batch, scan.me, received)?;
         progress(total - later.len() as u64, total);
@@ -311,8 +313,8 @@ fn replay(
     Ok(())
 }
 
-/// Returns a commit with the state that cannot be derived from entries: incarnation history, address book and site
-/// consensus state.
+/// Returns a commit with the state that cannot be derived from entries: incarnation history, address book, deletion
+/// progress and site consensus state.
 fn carried_over(old: &Reader, snapshot: &Snapshot) -> Commit {
     let mut commit = Commit::default();
     if let Ok(mut history) = incarnations::read(old)
@@ -322,6 +324,11 @@ fn carried_over(old: &Reader, snapshot: &Snapshot) -> Commit {
     }
     if let Ok(Some(addresses)) = snapshot.meta(ADDRESS_BOOK_KEY) {
         commit.meta.push((ADDRESS_BOOK_KEY, addresses));
+    }
+    if let Ok(mut progress) = stored_deletion_progress(old) {
+        // The rebuild has applied every stored change, but only a restoration finds the entries that are missing.
+        progress.restoring.merge(&progress.missing.clone());
+        commit.meta.push((DELETION_PROGRESS, progress.encode()));
     }
     if let Ok(site) = snapshot.site_rows()
         && site.corrupt.is_empty()

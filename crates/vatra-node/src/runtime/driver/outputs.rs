@@ -109,7 +109,8 @@ impl Driver {
                             })
                             .collect(),
                     ),
-                    Statement::Checkpoint(_) => ("applyCheckpoint", Vec::new()),
+                    Statement::Checkpoint { .. } => ("applyCheckpoint", Vec::new()),
+                    Statement::DeleteNow { .. } => ("applyImmediateDeletion", Vec::new()),
                 };
                 self.shared.audit.record(AuditEvent::done(format!("member {}", origin.member), action, subjects));
             }
@@ -192,6 +193,11 @@ impl Driver {
                 self.shared.metrics.count_rejection(&reject);
                 let peer = peer.map(|peer| self.display_name(&peer));
                 tracing::warn!(peer, %reject, "rejected data from peer");
+            }
+            Event::InvalidStatement { log, seq, reason } => {
+                self.shared.metrics.count_invalid_statement(reason);
+                let signer = self.shared.views.origins.get(&log).map(|origin| self.display_name(&origin.node));
+                tracing::warn!(%log, seq = seq.0, signer, %reason, "rejected statement");
             }
             Event::Forked { log, seq } => {
                 self.shared.metrics.forks.inc();
