@@ -77,6 +77,7 @@ pub(super) fn charter(epochs: u64) -> Charter {
         groups: Default::default(),
         retention: None,
         grace_seconds: None,
+        quota: Default::default(),
     };
     let sign = |epoch: &CharterEpoch| {
         let mut signed = SignedEpoch::draft(epoch.clone()).expect("valid epoch");

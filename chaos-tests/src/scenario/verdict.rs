@@ -353,7 +353,7 @@ pub const INVARIANTS: &[Invariant] = &[
     invariant(
         "R2",
         "bounded storage: no origin exceeds its disk quota",
-        "the stored bytes of each origin, if a quota is set",
+        "the stored bytes of each origin, against the quota and the node's own count",
     ),
     invariant("R3", "bounded queues: no queue grows without limit", "the frames queued on each link, every second"),
     invariant(

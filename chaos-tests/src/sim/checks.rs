@@ -60,5 +60,6 @@ pub fn all(world: &World) -> Vec<String> {
     violations.extend(s9_sealed::check(world));
     violations.extend(s11_revocation::check(world));
     violations.extend(s12_clocks::check(world));
+    violations.extend(r2_disk::check_accounting(world));
     violations
 }

@@ -58,6 +58,7 @@ impl Federation {
             groups: Default::default(),
             retention: None,
             grace_seconds: None,
+            quota: Default::default(),
         };
         let roots: Vec<Secret> = (0..members).map(|index| root(name, seed, index)).collect();
         let charter = Charter::from_first_epoch(sign_epoch(&roots, epoch)).expect("all members have signed");

@@ -68,8 +68,6 @@ pub struct Setup {
     pub views: bool,
     /// Whether signatures and frame encoding are real or approximated.
     pub fidelity: Fidelity,
-    /// Maximum bytes of entries from one origin on a disk (R2), or `None` to skip the check.
-    pub origin_bytes_max: Option<u64>,
     /// The injected bug, if any. It takes effect only with the `planted` feature.
     pub bug: Option<Bug>,
 }
@@ -88,7 +86,6 @@ impl Setup {
             skew_ms: 0,
             views: true,
             fidelity: Fidelity::of(seed),
-            origin_bytes_max: None,
             bug: None,
         }
     }

@@ -30,6 +30,7 @@ mod outputs;
 mod partitions;
 mod poison;
 mod privileges;
+mod quota;
 mod relays;
 mod reload;
 mod restarts;

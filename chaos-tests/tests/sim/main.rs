@@ -13,6 +13,7 @@ mod meshes;
 mod nodes;
 mod parts;
 mod push_tree;
+mod quota;
 mod scenarios;
 mod sealing;
 mod thin;

@@ -20,6 +20,9 @@ pub enum ServiceErrorKind {
     Stale,
     /// The disk is full. The request can be retried once an operator frees space (507).
     StoreFull,
+    /// The member or node has reached its storage quota. The request can be retried once the charter raises the quota
+    /// or records are deleted (507).
+    QuotaExceeded,
     /// A queue is full. The request can be retried shortly (503).
     Busy,
     /// The node cannot perform the operation until an operator intervenes, for example because its store is read-only

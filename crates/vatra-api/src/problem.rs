@@ -226,6 +226,7 @@ const KINDS: &[(&str, &str)] = &[
     ("unavailable", "503: the node requires operator action"),
     ("not-ready", "503: the node is not ready (readiness probe only)"),
     ("store-full", "507: the disk is full"),
+    ("quota-exceeded", "507: the member or node has reached its storage quota"),
 ];
 
 fn type_uri(kind: &str) -> String {
@@ -288,6 +289,7 @@ impl From<ServiceError> for Problem {
             ServiceErrorKind::Conflict => (StatusCode::CONFLICT, "conflict", "Conflict with current state"),
             ServiceErrorKind::Stale => (StatusCode::PRECONDITION_FAILED, "stale", "Record was modified"),
             ServiceErrorKind::StoreFull => (StatusCode::INSUFFICIENT_STORAGE, "store-full", "Disk full"),
+            ServiceErrorKind::QuotaExceeded => (StatusCode::INSUFFICIENT_STORAGE, "quota-exceeded", "Quota exceeded"),
             ServiceErrorKind::Busy => (StatusCode::SERVICE_UNAVAILABLE, "busy", "Node busy"),
             ServiceErrorKind::Unavailable => (StatusCode::SERVICE_UNAVAILABLE, "unavailable", "Service unavailable"),
             ServiceErrorKind::Fault => (StatusCode::INTERNAL_SERVER_ERROR, "fault", "Internal error"),

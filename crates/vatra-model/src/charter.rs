@@ -9,6 +9,7 @@ mod cut;
 mod epoch;
 mod merge;
 mod own_revocation;
+mod quota;
 mod rekey;
 mod revoked;
 mod terms;
@@ -26,6 +27,7 @@ pub use cut::{Cut, LogEnd, MemberCut};
 pub use epoch::{CharterEpoch, CharterMember, MemberRole, Retention, Revocation, SignedEpoch};
 pub use merge::MergeOutcome;
 pub use own_revocation::OwnRevocation;
+pub use quota::{Quota, QuotaTier, charged_bytes, format_bytes};
 pub use terms::Writer;
 
 /// Maximum size of an encoded charter, including all epochs, in bytes.

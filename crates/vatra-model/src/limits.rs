@@ -32,12 +32,6 @@ pub const LINKS_MAX: usize = 64;
 pub const MEMBERS_MAX: usize = 64;
 /// Maximum number of logs that a node tracks.
 pub const LOGS_MAX: usize = 4096;
-/// Maximum number of logs per node, across all incarnations of its store.
-pub const NODE_LOGS_MAX: usize = 512;
-/// Maximum number of logs per member, across all its nodes.
-pub const MEMBER_LOGS_MAX: usize = 1024;
-/// Number of logs guaranteed to each member, regardless of how many the others have.
-pub const MEMBER_LOGS_SHARE: usize = 32;
 /// Maximum number of strays (entries at or after the fork point) kept per log. The first to arrive are kept.
 pub const STRAYS_MAX: usize = 10_000;
 /// Maximum number of strays listed in one message.
@@ -46,6 +40,9 @@ pub const MESSAGE_STRAYS_MAX: usize = 4096;
 pub const WANT_STRAYS_MAX: usize = 256;
 /// Maximum number of entries stored beyond a gap, per log.
 pub const AHEAD_ENTRIES_MAX: usize = 16_384;
+/// Number of further entries beyond a gap, per log and per member, if they are flash entries, key announcements or
+/// statements.
+pub const AHEAD_RESERVE: usize = 1024;
 /// Maximum number of entries stored beyond gaps per member, not counting the first [`AHEAD_FREE_MAX`] of each log.
 pub const MEMBER_AHEAD_MAX: usize = 65_536;
 /// Number of entries beyond a gap that each log may store regardless of its member's total.

@@ -134,6 +134,15 @@ pub fn plain_bytes(packed: &[u8]) -> Option<&[u8]> {
     packed.strip_prefix(&[PLAIN])
 }
 
+/// Returns the size in bytes that a packed value declares for its content, or `None` if the value is malformed.
+#[must_use]
+pub fn unpacked_len(packed: &[u8]) -> Option<usize> {
+    match packed.split_first()? {
+        (&PLAIN, rest) => Some(rest.len()),
+        (_, rest) => usize::try_from(zstd::zstd_safe::get_frame_content_size(rest).ok()??).ok(),
+    }
+}
+
 impl std::fmt::Debug for Packer {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Packer")

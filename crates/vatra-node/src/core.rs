@@ -18,6 +18,7 @@ mod indicators;
 pub mod local;
 pub(crate) mod origin_quarantine;
 mod pruning;
+mod quota;
 mod readdress;
 mod reemit;
 mod sealing;
@@ -166,6 +167,8 @@ pub struct NodeCore {
     backlog: Backlog,
     /// Whether the last round wrote a batch, in which case the replica may have more to write.
     has_written: bool,
+    /// Whether the stored bytes that the replica counts against the quota must be read again.
+    is_usage_stale: bool,
     outputs: Vec<Output>,
     metrics: Arc<Metrics>,
     /// The serial number source, or `None` if alerts are not numbered.
@@ -191,6 +194,7 @@ impl NodeCore {
             queued_inputs: Vec::new(),
             backlog: Backlog::default(),
             has_written: false,
+            is_usage_stale: false,
             outputs: Vec::new(),
             metrics,
             serials: None,
@@ -223,6 +227,7 @@ impl NodeCore {
         self.replica.handle(now, Input::Tick, &mut effects);
         self.has_written = false;
         self.write_batch(now, effects);
+        self.refresh_usage();
         self.finish_imports();
         self.poll_disk_health(now);
         std::mem::take(&mut self.outputs)

@@ -14,6 +14,7 @@ mod local;
 pub mod mesh_metrics;
 pub mod metrics;
 mod peers;
+mod quota;
 mod roster;
 mod sealing;
 mod sinks;
@@ -22,6 +23,7 @@ mod stopped;
 pub(crate) use self::facts::{
     ApiCertificate, Facts, NodePaths, RevokedEntries, SharedKey, StoreFacts, TrafficCounters, free_space, old_copies,
 };
+pub(crate) use self::quota::QuotaFacts;
 pub(crate) use self::roster::RosterContact;
 pub(crate) use self::sealing::SealingFacts;
 pub use self::stopped::{RUNNING, SILENT, diagnose_offline};
@@ -44,6 +46,7 @@ pub(crate) fn diagnose(facts: &Facts) -> Diagnosis {
     local::check(facts, &mut findings);
     deletions::check(&facts.store.deletions, facts.identity.2, &mut findings);
     peers::check(facts, &mut findings);
+    quota::check(&facts.quota, facts.identity.2, &mut findings);
     roster::check(facts, &mut findings);
     sealing::check(&facts.sealing, &mut findings);
     sinks::check(&facts.subscriptions, &mut findings);

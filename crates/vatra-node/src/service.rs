@@ -546,6 +546,7 @@ fn api_error(error: LocalError) -> ServiceError {
         LocalError::KeyReused | LocalError::DeletionUnauthorised => ServiceErrorKind::Invalid,
         LocalError::Stale(_) => ServiceErrorKind::Stale,
         LocalError::StoreFull => ServiceErrorKind::StoreFull,
+        LocalError::QuotaExceeded(_) => ServiceErrorKind::QuotaExceeded,
         LocalError::StoreReadOnly(_) | LocalError::NotStored => ServiceErrorKind::Unavailable,
         LocalError::Unreadable(_) => ServiceErrorKind::Fault,
     };
@@ -563,6 +564,9 @@ fn api_error(error: LocalError) -> ServiceError {
         LocalError::Stale(_) => {
             rejection.with_field("If-Match").with_remedy("fetch the record again, then retry with its current ETag")
         }
+        LocalError::QuotaExceeded(full) => rejection
+            .with_limit(full.limit_bytes)
+            .with_remedy("raise the quota with `vatra charter quota`, or set a retention period"),
         LocalError::StoreFull => rejection.with_remedy(ReadOnlyReason::Full.remedy()),
         LocalError::StoreReadOnly(reason) => rejection.with_remedy(reason.remedy()),
         LocalError::NotStored => rejection.with_remedy("retry the request; the node's log shows the cause"),

@@ -47,6 +47,7 @@ pub(crate) fn lab(lab: &Path, members: &[&str], first_port: u16, peers: PeerSour
         groups: Default::default(),
         retention: None,
         grace_seconds: None,
+        quota: Default::default(),
     };
     epoch.members.sort_by_key(|member| member.code);
     let mut signed = SignedEpoch::draft(epoch).expect("epoch is valid");

@@ -74,6 +74,7 @@ pub mod sealed;
 pub mod strays;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
+pub mod usage;
 pub mod views;
 
 pub use self::error::{ProjectionError, Result};

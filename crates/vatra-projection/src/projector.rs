@@ -96,6 +96,8 @@ pub struct ProjectedChunk {
     pub quarantined: Vec<QuarantinedChange>,
     /// The store state after this chunk.
     pub state: StateRow,
+    /// The change in the bytes that each log uses of its origin's quota.
+    pub usage: BTreeMap<LogId, i64>,
     /// The height stored in each log row once the commit is durable.
     heights: Vec<(LogId, u64)>,
     /// Backlog updates by dependency: `true` if changes waiting on it remain to be applied.

@@ -295,6 +295,7 @@ pub fn revoking_charter(writer: u8, last: Option<&CheckedEntry>) -> Charter {
         groups: Default::default(),
         retention: None,
         grace_seconds: None,
+        quota: Default::default(),
     };
     Charter::from_first_epoch(sign_by_both(epoch)).expect("both members should have signed")
 }

@@ -73,7 +73,14 @@ impl Replica {
                         next = next.max(header.seq.0.saturating_add(1));
                     }
                 }
-                Err(rejection) => effects.push(reject(rejection)),
+                Err(rejection) => {
+                    // The peer did deliver the entry, so the request must not be repeated from the same point.
+                    if matches!(rejection, Reject::Quota(_)) && is_requested(&entry) {
+                        counted += 1;
+                        next = next.max(header.seq.0.saturating_add(1));
+                    }
+                    effects.push(reject(rejection));
+                }
             }
         }
         if let Some(peer) = peer {
@@ -168,6 +175,7 @@ impl Replica {
             }
         }
         let before = accepted_height(self.logs.get(&header.log));
+        self.logs.check_quota(entry)?;
         let accepted = self.logs.insert(entry)?;
         self.fetch.log_changed(header.log);
         if matches!(source, EntrySource::Pushed(_)) && accepted_height(self.logs.get(&header.log)) > before {
@@ -184,6 +192,7 @@ impl Replica {
                 }
                 self.identity.observe(header.hlc, now);
                 let placement = if accepted == InsertOutcome::Stray { Placement::Stray } else { Placement::InPlace };
+                self.logs.charge_staged(entry);
                 self.writes.stage(entry.clone(), source, placement);
             }
             InsertOutcome::Suspect => self.forks.add_suspect(entry.clone(), effects),

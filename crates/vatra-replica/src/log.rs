@@ -24,6 +24,7 @@ use crate::trust::CheckedLog;
 pub(crate) use append::InsertOutcome;
 pub use fork::CheckedFork;
 pub(crate) use fork::Fork;
+pub use quota::{OriginUsage, QuotaExceeded, publication_bytes};
 
 /// The persistent metadata of a log.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -100,6 +101,7 @@ pub(crate) struct Logs {
     dormant: BTreeMap<LogId, LogState>,
     /// Changes of this node's member that peers omitted from entries without a valid statement.
     omitted: BTreeSet<ChangeRef>,
+    pub(crate) usage: quota::Usage,
 }
 
 impl LogState {

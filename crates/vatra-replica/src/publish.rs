@@ -30,6 +30,8 @@ fn lane(class: Class, readers: &Readers) -> Class {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Outbox {
     waiting: Vec<PendingPublication>,
+    /// The quota that `waiting` will use, in bytes. Stale while `waiting` is empty.
+    charged_bytes: u64,
 }
 
 #[derive(Clone, Debug)]
@@ -49,6 +51,11 @@ pub(crate) struct SignedPublication {
 }
 
 impl Outbox {
+    /// Returns an upper bound of the bytes that the waiting publications will use of the quota.
+    pub(crate) fn charged_bytes(&self) -> u64 {
+        if self.waiting.is_empty() { 0 } else { self.charged_bytes }
+    }
+
     pub(crate) fn reject_all(&mut self, effects: &mut Vec<Effect>) {
         effects.extend(self.waiting.drain(..).map(|waiting| Effect::PublishRejected { token: waiting.token }));
     }
@@ -95,6 +102,8 @@ impl Replica {
             return effects.push(Effect::Published { token, log: self.own_log(), locations: Vec::new() });
         }
         let class = readers.as_ref().map_or(class, |readers| lane(class, readers));
+        let bytes = crate::publication_bytes(&changes, readers.is_some());
+        self.writes.outbox.charged_bytes = self.writes.outbox.charged_bytes() + bytes;
         self.writes.outbox.waiting.push(PendingPublication { token, class, readers, changes });
     }
 

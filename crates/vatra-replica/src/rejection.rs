@@ -44,7 +44,10 @@ pub enum Reject {
         #[source]
         source: ForkError,
     },
-    /// A quota, size limit or rate limit was reached. Rejected data is requested again later.
+    /// An entry or log does not fit its origin's storage quota. It is requested again once there is room.
+    #[error(transparent)]
+    Quota(#[from] crate::log::QuotaExceeded),
+    /// A size limit or rate limit was reached. Rejected data is requested again later.
     #[error("too many {what} (limit {limit})")]
     Full { what: &'static str, limit: usize },
     /// A charter failed verification or does not extend ours.

@@ -111,6 +111,7 @@ impl Replica {
             }
         }
         replica.leave_ended_term(&mut Vec::new());
+        replica.recount_usage();
         let has_written = replica.next_seq().0 > 0;
         let has_others = replica.trust.nodes().any(|certificate| certificate.key != me);
         // A backup may also predate our first entry. Only an incarnation that starts with this boot needs no

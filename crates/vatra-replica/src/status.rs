@@ -37,6 +37,8 @@ pub struct ReplicaStatus {
     pub dormant_logs: Vec<LogStatus>,
     /// Number of peers' logs that this node rejected, because they exceed a quota or cannot contain valid entries.
     pub rejected_logs: usize,
+    /// The storage that each node key uses, sorted by member and key.
+    pub usage: Vec<crate::OriginUsage>,
     /// Number of corrupt entries awaiting repair.
     pub corrupt: usize,
 }
@@ -152,6 +154,7 @@ impl Replica {
             logs: Self::log_statuses(self.logs.iter()),
             dormant_logs: Self::log_statuses(self.logs.dormant()),
             rejected_logs: self.fetch.rejected_count(),
+            usage: self.quota_usage().collect(),
             corrupt: self.fetch.repair.len(),
         }
     }

@@ -148,6 +148,7 @@ impl Replica {
         let of_others = self.writes.staged.len();
         let tokens = self.sign_outbox(now, effects);
         let own = Vec::from_iter(self.writes.staged.iter().skip(of_others).map(|staged| staged.entry.clone()));
+        own.iter().for_each(|entry| self.logs.charge_staged(entry));
         self.learn_statements(&own, effects);
         let removals = self.logs.take_removals();
         let (logs, forks) = self.logs.unsaved();
@@ -193,6 +194,7 @@ impl Replica {
         let Some(done) = self.writes.in_flight.take() else { return };
         assert_eq!(done.batch.id, batch, "only one batch is in flight at a time");
         let strays = self.logs.mark_durable(&done.batch);
+        self.logs.reset_staged(self.writes.entries().map(Arc::as_ref));
         for (log, stray) in strays {
             self.forks.strays.announce(now, log, Some(stray));
             self.forks.check_broken_chain(&log, &mut self.logs);
@@ -268,6 +270,7 @@ impl Replica {
         self.writes.incarnation = self.writes.incarnation.or(failed.batch.incarnation.map(|(_, _, reason)| reason));
         self.writes.staged.clear();
         self.identity.sealer.clear();
+        self.logs.reset_staged(std::iter::empty());
         self.fetch.repair.handle_write_failure(now.mono);
         self.logs.reset_entries();
         let before: BTreeMap<LogId, u64> = self.logs.durable_heights().collect();

@@ -28,7 +28,7 @@ pub(super) fn untested(simulation: &Simulation, convergence: &Convergence) -> BT
             ["flips", "index_flips"].iter().all(|flips| world.tally.fault_count(flips) == 0),
             "no stored data was corrupted",
         ),
-        ("R2", world.setup.origin_bytes_max.is_none(), "scenarios do not set a per-origin quota"),
+        ("R2", !crate::sim::checks::r2_disk::is_reached(world), "no origin reached its storage quota"),
     ];
     let mut untested = BTreeMap::new();
     for (invariant, _, reason) in reasons.into_iter().filter(|(_, applies, _)| *applies) {

@@ -62,6 +62,7 @@ fn epoch(number: u64, previous: [u8; 32], members: u8) -> CharterEpoch {
         groups: Default::default(),
         retention: None,
         grace_seconds: None,
+        quota: Default::default(),
     }
 }
 

@@ -8,7 +8,7 @@ use sha2::{Digest, Sha256};
 
 use super::{
     CHARTER_BYTES_MAX, CHARTER_NAME_BYTES_MAX, CharterError, Cut, GROUP_NAME_BYTES_MAX, GROUPS_MAX,
-    MEMBER_ADDRESSES_MAX, MemberCut, TRUSTED_NODES_MAX,
+    MEMBER_ADDRESSES_MAX, MemberCut, Quota, TRUSTED_NODES_MAX,
 };
 use crate::audience::Audience;
 use crate::cbor;
@@ -90,6 +90,8 @@ pub struct CharterEpoch {
     pub retention: Option<Retention>,
     /// Time for which nodes keep the bytes of erased and pruned records, in seconds. `None` selects the default.
     pub grace_seconds: Option<u32>,
+    /// Storage quota of each member and node key.
+    pub quota: Quota,
 }
 
 /// Retention policy for alerts that have ended or expired.
@@ -163,6 +165,7 @@ impl CharterEpoch {
             return rule(format!("at most {TRUSTED_NODES_MAX} nodes of {} can remain trusted", cut.member));
         }
         self.check_groups().or_else(rule)?;
+        self.quota.check().or_else(rule)?;
         if let Some(Retention { seconds, waived }) = &self.retention
             && (*seconds == 0
                 || !waived.is_sorted_by(|a, b| a < b)
@@ -218,10 +221,11 @@ impl CharterEpoch {
         let mut bytes = Vec::with_capacity(1024);
         let mut e = Encoder::new(&mut bytes);
         let written: Result<_, minicbor::encode::Error<std::convert::Infallible>> = (|| {
-            let has_grace = self.grace_seconds.is_some();
+            let has_quota = self.quota != Quota::DEFAULT;
+            let has_grace = self.grace_seconds.is_some() || has_quota;
             let has_retention = self.retention.is_some() || has_grace;
             let has_groups = !self.groups.is_empty() || has_retention;
-            e.array(5 + u64::from(has_groups) + u64::from(has_retention) + u64::from(has_grace))?
+            e.array(5 + [has_groups, has_retention, has_grace, has_quota].map(u64::from).iter().sum::<u64>())?
                 .u64(self.epoch)?
                 .bytes(&self.previous)?
                 .str(&self.federation)?;
@@ -255,6 +259,11 @@ impl CharterEpoch {
             }
             if let Some(seconds) = self.grace_seconds {
                 e.u32(seconds)?;
+            } else if has_grace {
+                e.null()?;
+            }
+            if has_quota {
+                e.array(2)?.u64(self.quota.member_bytes)?.u64(self.quota.node_bytes)?;
             }
             Ok(())
         })();
@@ -264,7 +273,7 @@ impl CharterEpoch {
 
     fn decode(bytes: &[u8]) -> Result<CharterEpoch, CharterError> {
         let mut d = Decoder::new(bytes);
-        let items = cbor::array(&mut d, "epoch", 8)?;
+        let items = cbor::array(&mut d, "epoch", 9)?;
         let epoch = cbor::unsigned(&mut d, "epoch number")?;
         let previous = cbor::fixed(&mut d, "previous epoch")?;
         let federation = cbor::text(&mut d, "federation", CHARTER_NAME_BYTES_MAX)?.to_owned();
@@ -282,18 +291,19 @@ impl CharterEpoch {
         }
         let groups = match items {
             5 => BTreeMap::new(),
-            6..=8 => decode_groups(&mut d)?,
+            6..=9 => decode_groups(&mut d)?,
             _ => return Err(CharterError::Malformed { what: "epoch" }),
         };
-        let is_null = items == 8 && d.probe().null().is_ok() && d.null().is_ok();
-        let retention = (items >= 7 && !is_null).then(|| decode_retention(&mut d)).transpose()?;
-        let grace_seconds =
-            (items == 8).then(|| d.u32()).transpose().map_err(|_| CharterError::Malformed { what: "grace period" })?;
+        // An absent item is null if a later item follows.
+        let is_present = |d: &mut Decoder<'_>, item| items >= item && !(items > item && d.probe().null().is_ok() && d.null().is_ok());
+        let retention = is_present(&mut d, 7).then(|| decode_retention(&mut d)).transpose()?;
+        let grace_seconds = is_present(&mut d, 8).then(|| d.u32()).transpose().map_err(|_| CharterError::Malformed { what: "grace period" })?;
+        let quota = (items == 9).then(|| decode_quota(&mut d)).transpose()?.unwrap_or_default();
         if d.position() != bytes.len() {
             return Err(CharterError::Malformed { what: "trailing bytes" });
         }
         let epoch =
-            CharterEpoch { epoch, previous, federation, members, revocations, cuts, groups, retention, grace_seconds };
+            CharterEpoch { epoch, previous, federation, members, revocations, cuts, groups, retention, grace_seconds, quota };
         epoch.check()?;
         Ok(epoch)
     }
@@ -327,6 +337,11 @@ fn decode_retention(d: &mut Decoder<'_>) -> Result<Retention, CharterError> {
     let waived =
         (0..cbor::array(d, "waived members", MEMBERS_MAX)?).map(|_| decode_code(d)).collect::<Result<_, _>>()?;
     Ok(Retention { seconds, waived })
+}
+
+fn decode_quota(d: &mut Decoder<'_>) -> Result<Quota, CharterError> {
+    expect_array(d, "quota", 2)?;
+    Ok(Quota { member_bytes: cbor::unsigned(d, "member quota")?, node_bytes: cbor::unsigned(d, "node share")? })
 }
 
 fn decode_member(d: &mut Decoder<'_>) -> Result<CharterMember, CharterError> {

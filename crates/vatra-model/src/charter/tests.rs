@@ -37,6 +37,7 @@ fn founding() -> CharterEpoch {
         groups: Default::default(),
         retention: None,
         grace_seconds: None,
+        quota: Default::default(),
     }
 }
 

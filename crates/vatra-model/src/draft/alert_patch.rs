@@ -204,6 +204,10 @@ impl AlertPatch {
     /// Returns the class of the entry that will carry the patch, given the current view of the alert.
     #[must_use]
     pub fn class(&self, view: &AlertView) -> Class {
+        // A cancellation must overtake any backlog, and must pass a full quota or a gap at the receiver.
+        if self.status.as_new() == Some(&AlertStatus::Cancelled) {
+            return Class::Flash;
+        }
         let severity = self.severity.as_new().copied().unwrap_or(view.severity);
         match self.class {
             Patched::To(class) => class,

@@ -171,6 +171,7 @@ impl NodeCore {
         );
         core.set_sealing(config.sealing)?;
         core.restore_erasures(now)?;
+        core.load_usage()?;
         Ok((core, store_id))
     }
 }

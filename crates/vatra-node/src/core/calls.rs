@@ -264,6 +264,7 @@ impl NodeCore {
         writes: Writes,
         effects: &mut Vec<Effect>,
     ) -> Result<(), LocalError> {
+        let (tier, mut bytes) = (writes.quota_tier(), 0);
         let groups = [
             (false, writes.class, writes.own, writes.kept_fields),
             (true, writes.class.max(Class::Routine), writes.parts, Vec::new()),
@@ -279,12 +280,14 @@ impl NodeCore {
                 "all changes of a record have the same audience"
             );
             let readers = self.readers_of(first)?;
-            let changes = changes
+            let changes: Vec<_> = changes
                 .into_iter()
                 .map(|change| self.encode_with_time(now, change, token_name.as_deref()))
                 .collect::<Result<_, _>>()?;
+            bytes += vatra_replica::publication_bytes(&changes, readers.is_some());
             checked.push((is_secondary, class, readers, changes, kept));
         }
+        self.replica.check_local_quota(tier, bytes).map_err(LocalError::QuotaExceeded)?;
         self.calls.touched.insert(record);
         for (is_secondary, class, readers, changes, kept) in checked {
             if is_secondary && let Some(pending) = self.calls.pending.get_mut(&call) {

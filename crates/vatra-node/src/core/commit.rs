@@ -34,6 +34,7 @@ impl NodeCore {
                 continue;
             };
             self.has_written = true;
+            self.is_usage_stale |= batch.charter.is_some();
             let Some((input, written)) = self.persist(now, &batch) else { continue };
             if let Input::Persisted { .. } = input {
                 positions = written;
@@ -125,7 +126,7 @@ impl NodeCore {
         match restore_logs(&self.projector.views.reader) {
             Ok(stored) => {
                 self.backlog.must_abandon_log = !stored.knows_log_ends(&self.me, incarnation);
-                self.disk.lost_batch = None;
+                (self.disk.lost_batch, self.is_usage_stale) = (None, true);
                 Some(Input::PersistFailed { batch: id, logs: stored.logs })
             }
             Err(error) => {
@@ -152,6 +153,7 @@ impl NodeCore {
     /// Makes a committed projection visible to readers and returns the stream positions of its changes.
     pub(super) fn publish(&mut self, projected: ProjectedChunk) -> Positions {
         self.projector.after_commit(&projected);
+        projected.usage.iter().for_each(|(log, bytes)| self.replica.add_stored_bytes(*log, *bytes));
         if projected.has_repairs {
             self.backlog.reemit_cursor = Some(Position(0));
         }

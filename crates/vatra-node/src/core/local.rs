@@ -192,6 +192,9 @@ pub enum LocalError {
     /// The operation would restrict the TLP label of a record that is not sealed.
     #[error("this record is readable by the whole federation, so its tlp cannot be stricter than green")]
     NotSealed,
+    /// This node's key or its member has reached the storage quota, so other nodes would reject the change.
+    #[error("{0}; nothing was stored")]
+    QuotaExceeded(vatra_replica::QuotaExceeded),
     /// The disk is full.
     #[error("the store's disk is full; nothing was stored")]
     StoreFull,

@@ -24,6 +24,12 @@ pub(crate) struct Outcome {
     outcome: &'static str,
 }
 
+/// Label set for the member whose storage is measured.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct Member {
+    member: String,
+}
+
 /// The node's metrics, excluding those of the API and the transport. See [`Metrics::register`] for their names and help
 /// texts.
 pub struct Metrics {
@@ -41,6 +47,10 @@ pub struct Metrics {
     pub(crate) commit_seconds: Histogram,
     pub(crate) queued: Gauge,
     pub(crate) rejected_logs: Gauge,
+    quota_used: Family<Member, Gauge>,
+    quota_node_used: Family<Member, Gauge>,
+    quota: Gauge,
+    quota_node: Gauge,
     pub(crate) writable: Gauge,
     pub(crate) forks: Counter,
     pub(crate) unsent: Counter,
@@ -62,6 +72,25 @@ fn register_metric<M: Metric + Clone + Default>(registry: &mut Registry, name: &
 }
 
 impl Metrics {
+    /// Sets the gauges of the storage quota from the replica's current usage.
+    pub(crate) fn set_quota(&self, replica: &vatra_replica::Replica) {
+        let epoch = replica.trust().charter().current();
+        self.quota.set(epoch.quota.member_bytes.cast_signed());
+        self.quota_node.set(epoch.quota.node_bytes.cast_signed());
+        let mut members =
+            std::collections::BTreeMap::from_iter(epoch.members.iter().map(|member| (member.code, (0, 0))));
+        for origin in replica.quota_usage() {
+            let (total, largest) = members.entry(origin.member).or_default();
+            *total += origin.bytes;
+            *largest = (*largest).max(replica.trust().node(&origin.node).map_or(0, |_| origin.bytes));
+        }
+        for (member, (total, largest)) in members {
+            let label = Member { member: member.to_string() };
+            self.quota_used.get_or_create(&label).set(total.cast_signed());
+            self.quota_node_used.get_or_create(&label).set(largest.cast_signed());
+        }
+    }
+
     /// Creates the metrics and adds them to `registry`.
     pub fn register(registry: &mut Registry) -> Metrics {
         let projector = ProjectorMetrics::default();
@@ -104,6 +133,14 @@ impl Metrics {
                 "vatra_logs_rejected",
                 "Number of peer logs that this node does not accept",
             ),
+            quota_used: register_metric(registry, "vatra_quota_used_bytes", "Bytes that a member uses of its quota"),
+            quota_node_used: register_metric(
+                registry,
+                "vatra_quota_node_used_bytes",
+                "Bytes that a member's largest unrevoked node key uses of its share",
+            ),
+            quota: register_metric(registry, "vatra_quota_bytes", "Storage quota of each member"),
+            quota_node: register_metric(registry, "vatra_quota_node_bytes", "Share of the quota for each node key"),
             writable: register_metric(
                 registry,
                 "vatra_store_writable",
@@ -191,7 +228,7 @@ impl Metrics {
 }
 
 /// Every value that [`reject_reason`] can return.
-const REJECT_REASONS: [&str; 11] = [
+const REJECT_REASONS: [&str; 12] = [
     "version",
     "other_federation",
     "not_admitted",
@@ -200,6 +237,7 @@ const REJECT_REASONS: [&str; 11] = [
     "bad_entry",
     "not_entitled",
     "fork_proof",
+    "quota",
     "full",
     "charter",
     "unexpected",
@@ -216,6 +254,7 @@ pub(crate) fn reject_reason(reject: &Reject) -> &'static str {
         Reject::Entry { .. } => "bad_entry",
         Reject::NotEntitled { .. } => "not_entitled",
         Reject::Fork { .. } => "fork_proof",
+        Reject::Quota(_) => "quota",
         Reject::Full { .. } => "full",
         Reject::Charter(_) => "charter",
         Reject::Unexpected(_) => "unexpected",

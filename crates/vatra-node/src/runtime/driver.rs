@@ -229,12 +229,17 @@ impl Driver {
     pub(crate) fn run(mut self) {
         let mut items = Vec::new();
         self.trust_changed();
+        let mut quota_due = Instant::now();
         while self.shared.mailbox.receive(self.deadline(), ROUND_CHANGES_MAX, &mut items) {
             self.round(items.drain(..));
             self.update_neighbours();
             let gauge = |count: usize| i64::try_from(count).unwrap_or(i64::MAX);
             self.shared.metrics.queued.set(gauge(self.shared.mailbox.len()));
             self.shared.metrics.rejected_logs.set(gauge(self.core.replica().rejected_logs()));
+            if quota_due <= Instant::now() {
+                quota_due = Instant::now() + std::time::Duration::from_secs(1);
+                self.shared.metrics.set_quota(self.core.replica());
+            }
             self.shared.pulse.send_replace(Instant::now());
         }
         // Save the address book before exiting.

@@ -153,6 +153,13 @@ impl NodeService {
             unapplied: Ok(Vec::new()),
             hlc_time: shared.state.borrow().hlc.wall(),
             contacts: Vec::new(),
+            quota: health::QuotaFacts {
+                quota: trust.charter().current().quota,
+                origins: {
+                    let name = |key| trust.node(key).map(|_| name_of(&trust, key));
+                    replica.usage.iter().map(|origin| (*origin, name(&origin.node))).collect()
+                },
+            },
             subscriptions: self.subscriptions(),
             sealing: SealingFacts::of(&config.sealing, replica.member, trust.charter()),
         }

@@ -86,7 +86,12 @@ impl<'s> LabelAudit<'s> {
             Err(error) => match error.kind {
                 Kind::NotCleared | Kind::NotOwner | Kind::NotFound | Kind::Conflict => Some("forbidden"),
                 Kind::Fault => Some("unknown"),
-                Kind::Invalid | Kind::Stale | Kind::StoreFull | Kind::Busy | Kind::Unavailable => None,
+                Kind::Invalid
+                | Kind::Stale
+                | Kind::StoreFull
+                | Kind::QuotaExceeded
+                | Kind::Busy
+                | Kind::Unavailable => None,
             },
         };
         self.event = self.event.take().zip(outcome).map(|(mut event, outcome)| {

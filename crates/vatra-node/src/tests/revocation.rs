@@ -30,6 +30,7 @@ fn charter_revoking(key: NodeKey, last_valid: Vec<(LogId, Seq, EntryHash)>) -> C
         groups: Default::default(),
         retention: None,
         grace_seconds: None,
+        quota: Default::default(),
     };
     let mut signed = SignedEpoch::draft(epoch).expect("epoch is valid");
     signed.sign(&root);

@@ -98,6 +98,7 @@ impl<'b> Round<'b> {
                 list_updates: Vec::new(),
                 quarantined: Vec::new(),
                 state: StateRow { hlc: batch.hlc.max(state.hlc), ..*state },
+                usage: BTreeMap::new(),
                 heights: Vec::new(),
                 backlog: BTreeMap::new(),
                 hashes: Vec::new(),

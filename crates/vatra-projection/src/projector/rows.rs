@@ -60,6 +60,7 @@ impl Projector {
             (pending::backlog_key(*record, *dependency), is_pending.then(Vec::new))
         });
         out.commit.index.extend(backlog);
+        out.usage = crate::usage::account(&round.snapshot, &self.views.origins, &mut out.commit)?;
         out.state.digest = round.digest.0;
         if out.next_entry < round.batch.entries.len() {
             // Log heights are written with the last chunk. Until then, the entries look like entries beyond a gap,

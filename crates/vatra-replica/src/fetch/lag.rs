@@ -19,12 +19,13 @@ use crate::replica::Replica;
 
 impl Replica {
     /// Returns whether at least one linked peer has sent its frontier and no peer credibly has entries that are missing
-    /// here.
+    /// here. Entries of an origin that is over its quota do not count.
     #[must_use]
     pub fn is_caught_up(&self) -> bool {
         let is_current = |peer: &crate::peer::Peer, log| {
             self.logs.get(log).is_none_or(|state| {
                 state.next_kept(state.durable().height) >= peer.heights.credible(log).min(state.end())
+                    || self.logs.is_blocked(log)
             })
         };
         self.has_complete_own_logs()

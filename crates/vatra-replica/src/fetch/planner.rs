@@ -310,6 +310,9 @@ impl Fetcher<'_> {
     /// The newest range is preferred, or the oldest if many entries are stored or expected beyond the gap. Sweeps take
     /// precedence, because they skip the urgent entries that have already arrived.
     fn next_range(&self, log: &LogId, top: u64, peer: &Peer) -> Option<((u64, u64), WantClasses)> {
+        if self.logs.is_blocked(log) {
+            return None;
+        }
         let (state, max_entries) = (self.logs.get(log), peer.requests.entries_per_request());
         let in_flight = self.blocking_requests(log, peer);
         let non_urgent = in_flight.iter().filter(|want| !want.classes.is_urgent());

@@ -1,22 +1,19 @@
 //! Negative cache of logs that this node rejected, because they exceed a quota or cannot contain valid entries.
 //!
 //! The owner of a log is known only once an entry has arrived, so every log is requested at least once. A rejected log
-//! is not requested again until a new charter frees quota or grants write permission.
+//! is not requested again until its origin has room again, or a new charter grants write permission.
 
 use std::collections::BTreeMap;
 
+use vatra_model::LogId;
 use vatra_model::charter::{Charter, MemberRole, Writer};
 use vatra_model::limits::LOGS_MAX;
-use vatra_model::{LogId, MemberCode, NodeKey};
 
 use super::{Fetch, Fetcher};
 
 /// Maximum number of cached rejections, enough for 16 peers that each store a full set of other logs. An evicted log is
 /// requested once more.
 const REJECTED_MAX: usize = 16 * LOGS_MAX;
-
-/// The member and node that write a log.
-type Owner = (MemberCode, NodeKey);
 
 /// The rejected logs and their writers.
 pub(super) type RejectedLogs = BTreeMap<LogId, Writer>;
@@ -50,24 +47,26 @@ impl Fetch {
 }
 
 impl Fetcher<'_> {
-    /// Resumes fetching the rejected logs that a newly installed charter permits and that now fit the quotas.
-    pub(crate) fn readmit_logs(&mut self, me: Owner) {
+    /// Resumes fetching the rejected logs that the charter now permits and that fit their origin's quota.
+    pub(crate) fn readmit_logs(&mut self) {
         let charter = self.trust.charter();
-        let usage = self.logs.quota_usage();
         let is_admitted = |log: &LogId, writer: Writer| {
-            !is_void_log(charter, log, writer) && usage.check((writer.member, writer.key), me).is_ok()
+            !is_void_log(charter, log, writer) && self.logs.usage.check_log((writer.member, writer.key)).is_ok()
         };
         let admitted =
             self.fetch.rejected_logs.iter().filter(|(log, writer)| is_admitted(log, **writer)).map(|(log, _)| *log);
         for log in admitted.collect::<Vec<_>>() {
             self.fetch.rejected_logs.remove(&log);
             self.allow_fetch(log);
+            self.fetch.invalidate_plan();
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use vatra_model::NodeKey;
+
     use super::*;
 
     #[test]

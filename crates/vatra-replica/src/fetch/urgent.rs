@@ -126,14 +126,19 @@ impl Fetcher<'_> {
 
     /// Returns the newest range whose urgent entries should be requested from a peer: flash first, then priority.
     ///
-    /// A range qualifies if it is large, if one response would not cover it, or if non-urgent requests are in flight.
+    /// A range qualifies if it is large, if one response would not cover it, if non-urgent requests are in flight,
+    /// or if the log's origin is over its quota.
     pub(crate) fn urgent_range(&self, log: &LogId, top: u64, key: &NodeKey) -> Option<((u64, u64), WantClasses)> {
         let peer = self.peers.get(key)?;
         let (height, fetch) = (accepted_height(self.logs.get(log)), self.fetch.states.get(log)?);
         let mut wants = self.peers.iter().flat_map(|(_, peer)| peer.requests.iter());
         // Even a small in-flight request can take long if its entries are large and the link is slow.
         let busy = wants.any(|in_flight| !in_flight.want.classes.is_urgent());
-        let min_entries = if busy { 1 } else { URGENT_PASS_MIN.min(peer.requests.entries_per_request() + 1) };
+        let min_entries = if busy || self.logs.is_blocked(log) {
+            1
+        } else {
+            URGENT_PASS_MIN.min(peer.requests.entries_per_request() + 1)
+        };
         let in_flight = self.blocking_requests(log, peer);
         let member = self.trust.member(key);
         let is_last = |by: MemberCode| {

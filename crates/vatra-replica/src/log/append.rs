@@ -3,9 +3,10 @@
 use std::sync::Arc;
 
 use vatra_model::charter::MemberRole;
-use vatra_model::limits::{AHEAD_ENTRIES_MAX, AHEAD_FREE_MAX, MEMBER_AHEAD_MAX};
+use vatra_model::limits::{AHEAD_ENTRIES_MAX, AHEAD_FREE_MAX, AHEAD_RESERVE, MEMBER_AHEAD_MAX};
 use vatra_model::{CheckedEntry, EntryError, EntryHash, ForkProof, Head, LogId, MemberCode};
 
+use super::quota::is_reserved;
 use super::{Ahead, AheadRow, Fork, LogState, Logs};
 use crate::input::Reject;
 
@@ -55,7 +56,7 @@ impl Logs {
             && !state.ahead.contains_key(&seq)
         {
             let member = state.member();
-            if self.is_ahead_quota_reached(member) {
+            if self.member_ahead(member) >= MEMBER_AHEAD_MAX + if is_reserved(entry) { AHEAD_RESERVE } else { 0 } {
                 return Err(Reject::Full { what: "entries beyond gaps of one member", limit: MEMBER_AHEAD_MAX });
             }
         }
@@ -65,8 +66,12 @@ impl Logs {
 
     /// Returns whether a member has reached its quota of entries beyond gaps, summed over all its logs.
     pub(crate) fn is_ahead_quota_reached(&self, member: MemberCode) -> bool {
+        self.member_ahead(member) >= MEMBER_AHEAD_MAX
+    }
+
+    fn member_ahead(&self, member: MemberCode) -> usize {
         let of_member = self.logs.values().filter(|log| log.member() == member);
-        of_member.map(|log| log.ahead.len().saturating_sub(AHEAD_FREE_MAX)).sum::<usize>() >= MEMBER_AHEAD_MAX
+        of_member.map(|log| log.ahead.len().saturating_sub(AHEAD_FREE_MAX)).sum()
     }
 
     /// Records a proved fork. Returns `false` if the log is unknown or already ends at or below the fork point.
@@ -141,7 +146,8 @@ impl LogState {
             self.close_gap();
             return Ok(InsertOutcome::New);
         }
-        if seq == u64::MAX || self.ahead.len() >= AHEAD_ENTRIES_MAX {
+        let fits_reserve = || self.ahead.len() < AHEAD_ENTRIES_MAX + AHEAD_RESERVE && is_reserved(entry);
+        if seq == u64::MAX || (self.ahead.len() >= AHEAD_ENTRIES_MAX && !fits_reserve()) {
             return Err(Reject::Full { what: "entries beyond a gap", limit: AHEAD_ENTRIES_MAX });
         }
         self.ahead.insert(seq, Ahead { hash, prev: header.prev, durable: false });

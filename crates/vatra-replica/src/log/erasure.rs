@@ -205,6 +205,7 @@ impl Replica {
             self.writes.retain_of(&log, |_| false);
             self.cap_peer_heights(&log, 0);
         }
+        self.recount_usage();
     }
 
     /// Restarts catch-up after new statements became durable, because entries that were rejected without them may now

@@ -1,94 +1,255 @@
-//! Quotas on the number of logs per node, per member and in total.
+//! Enforcement of the storage quota per member and node key (ADR 0068).
+//!
+//! The driver reports the bytes that the store has of each log. The replica adds the entries that it has accepted but
+//! not yet written, and a fixed charge for each log.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use vatra_model::charter::MemberRole;
-use vatra_model::limits::{LOGS_MAX, MEMBER_LOGS_MAX, MEMBER_LOGS_SHARE, MEMBERS_MAX, NODE_LOGS_MAX};
-use vatra_model::{Head, MemberCode, NodeKey};
+use vatra_model::charter::{MemberRole, Quota, QuotaTier, charged_bytes};
+use vatra_model::erasure::Statement;
+use vatra_model::{CheckedEntry, Class, Head, LogId, MemberCode, NodeKey};
 
 use super::{LogState, Logs};
 use crate::input::Reject;
+use crate::replica::Replica;
 use crate::trust::CheckedLog;
 
-/// Number of log slots reserved for this node's own incarnations.
-const OWN_LOGS_RESERVED: usize = 64;
-/// Size of the pool that all members share for logs beyond their guaranteed shares.
-pub(super) const LOGS_SHARED: usize = LOGS_MAX - OWN_LOGS_RESERVED - MEMBERS_MAX * MEMBER_LOGS_SHARE;
+/// The member and node key that write a log.
+pub(crate) type Owner = (MemberCode, NodeKey);
 
-impl LogState {
-    /// Returns whether the current charter allows no entries in this log. Such a log does not count towards quotas.
-    fn is_void(&self) -> bool {
-        self.checked.role == MemberRole::Observer || self.is_permanently_void()
+/// The storage that one node key uses on this node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct OriginUsage {
+    /// The member that certified the key.
+    pub member: MemberCode,
+    /// The node key.
+    pub node: NodeKey,
+    /// Bytes that count against the quota, including the charge for each log.
+    pub bytes: u64,
+    /// Whether this node rejects the key's entries, except those that may use the reserve.
+    pub is_blocked: bool,
+}
+
+/// The quota and its usage.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Usage {
+    quota: Quota,
+    /// Bytes of the valid stored entries of each log.
+    stored: BTreeMap<LogId, u64>,
+    /// Bytes of the entries that are accepted but not stored yet.
+    staged: BTreeMap<LogId, u64>,
+    /// Totals of `stored`, `staged` and the charges for logs.
+    nodes: BTreeMap<Owner, u64>,
+    members: BTreeMap<MemberCode, u64>,
+    /// Keys of which an entry was rejected since their member's usage last fell or the charter changed.
+    blocked: BTreeSet<Owner>,
+}
+
+impl Usage {
+    /// Checks that `bytes` more fit both the share of `owner` and the quota of its member.
+    pub(crate) fn check(&self, owner: Owner, tier: QuotaTier, bytes: u64) -> Result<(), QuotaExceeded> {
+        let scopes = [
+            (self.quota.member_bytes, self.members.get(&owner.0), None),
+            (self.quota.node_bytes, self.nodes.get(&owner), Some(owner.1)),
+        ];
+        let full = scopes.into_iter().find(|(limit, used, _)| !tier.admits(*limit, *used.unwrap_or(&0), bytes));
+        full.map_or(Ok(()), |(limit_bytes, _, node)| Err(QuotaExceeded { member: owner.0, node, limit_bytes }))
     }
 
-    /// Returns whether a revocation invalidates the whole log. If that revocation lapses, the log is fetched
-    /// again.
-    fn is_permanently_void(&self) -> bool {
-        self.revocation.is_some_and(|revocation| revocation.end.height() == 0)
+    /// Checks that one more log of `owner` fits.
+    pub(crate) fn check_log(&self, owner: Owner) -> Result<(), QuotaExceeded> {
+        self.check(owner, QuotaTier::ReceiveUrgent, self.quota.log_bytes())
+    }
+
+    fn add(&mut self, owner: Owner, bytes: i64) {
+        for total in [self.nodes.entry(owner).or_default(), self.members.entry(owner.0).or_default()] {
+            *total = total.saturating_add_signed(bytes);
+        }
+    }
+}
+
+/// A member's quota or a node key's share has no room for an entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct QuotaExceeded {
+    /// The member that wrote the entry.
+    pub member: MemberCode,
+    /// The node key whose share is full, or `None` if the member's quota is full.
+    pub node: Option<NodeKey>,
+    /// The quota or share, in bytes.
+    pub limit_bytes: u64,
+}
+
+impl std::fmt::Display for QuotaExceeded {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let (member, limit) = (self.member, vatra_model::charter::format_bytes(self.limit_bytes));
+        match self.node {
+            Some(node) => write!(f, "node {} of {member} has reached its storage quota of {limit}", node.short()),
+            None => write!(f, "{member} has reached its storage quota of {limit}"),
+        }
+    }
+}
+
+impl std::error::Error for QuotaExceeded {}
+
+/// Returns whether a received entry may use the reserve, both of the quota and of the room beyond a gap.
+pub(super) fn is_reserved(entry: &CheckedEntry) -> bool {
+    let header = entry.header();
+    let is_statement = |slot: &vatra_model::entry::Slot| slot.bytes().and_then(Statement::decode).is_some();
+    header.class == Class::Flash || header.seq.0 == 0 || header.is_announcement() || entry.entry().changes.iter().all(is_statement)
+}
+
+fn signed(bytes: u64) -> i64 {
+    i64::try_from(bytes).unwrap_or(i64::MAX)
+}
+
+impl LogState {
+    /// Returns whether the current charter allows no entries in this log. Such a log uses no quota.
+    fn is_void(&self) -> bool {
+        self.checked.role == MemberRole::Observer
+            || self.revocation.is_some_and(|revocation| revocation.end.height() == 0)
+    }
+
+    /// Returns whether inserting `entry` would store it.
+    fn would_store(&self, entry: &CheckedEntry) -> bool {
+        let (seq, hash) = (entry.header().seq.0, entry.hash());
+        let is_new = match &self.fork {
+            Some(fork) if seq >= fork.seq => !fork.contains(&(seq, hash)),
+            _ => !self.contains(seq) && !self.is_pruned(seq),
+        };
+        is_new && self.covers(seq, hash)
     }
 }
 
 impl Logs {
-    /// Adds a log if it is new and within the quotas.
-    ///
-    /// Slots are reserved for the logs of `me`, so that other nodes cannot stop this node from writing by creating many
-    /// logs.
-    pub(crate) fn register(&mut self, checked: CheckedLog, me: (MemberCode, NodeKey)) -> Result<(), Reject> {
+    /// Adds a log if it is new and fits its origin's quota. A log of `me` always fits.
+    pub(crate) fn register(&mut self, checked: CheckedLog, me: Owner) -> Result<(), Reject> {
         if self.logs.contains_key(&checked.id) {
             return Ok(());
         }
-        self.quota_usage().check((checked.certificate.member, checked.certificate.key), me)?;
-        if self.logs.len() >= LOGS_MAX {
-            // Void logs use no quota, so evict them here to keep memory bounded.
-            self.logs.retain(|_, state| !state.is_permanently_void());
+        let owner = (checked.certificate.member, checked.certificate.key);
+        if owner != me {
+            self.usage.check_log(owner)?;
         }
+        let stored = self.usage.stored.get(&checked.id).copied().unwrap_or(0);
+        self.usage.add(owner, signed(self.usage.quota.log_bytes() + stored));
         self.touched.insert(checked.id);
         self.logs.insert(checked.id, LogState::new(checked, Head::EMPTY, true, &self.removals));
         Ok(())
     }
 
-    /// Counts the logs per member and node. Void logs are excluded, so revoking an abusive key frees its quota.
-    pub(crate) fn quota_usage(&self) -> QuotaUsage {
-        let mut usage = QuotaUsage::default();
-        for log in self.logs.values().filter(|log| !log.is_void()) {
-            *usage.per_member.entry(log.member()).or_default() += 1;
-            *usage.per_node.entry((log.member(), log.origin())).or_default() += 1;
-            usage.total += 1;
-        }
-        usage
-    }
-}
-
-/// The number of logs that count towards the quotas.
-#[derive(Debug, Default)]
-pub(crate) struct QuotaUsage {
-    per_member: BTreeMap<MemberCode, usize>,
-    per_node: BTreeMap<(MemberCode, NodeKey), usize>,
-    total: usize,
-}
-
-impl QuotaUsage {
-    /// Checks that one more log of `owner` leaves every other member its share, however many members are malicious.
-    pub(crate) fn check(&self, owner: (MemberCode, NodeKey), me: (MemberCode, NodeKey)) -> Result<(), Reject> {
-        let limit = if owner == me { LOGS_MAX } else { LOGS_MAX - OWN_LOGS_RESERVED };
-        if self.total >= limit {
-            return Err(Reject::Full { what: "logs", limit });
-        }
-        if owner == me {
+    /// Checks that a received entry fits its origin's quota, and blocks the origin if it does not.
+    pub(crate) fn check_quota(&mut self, entry: &CheckedEntry) -> Result<(), Reject> {
+        let Some(state) = self.logs.get(&entry.header().log) else { return Ok(()) };
+        let (owner, bytes) = (state.owner(), entry.entry().charged_bytes());
+        let Err(full) = self.usage.check(owner, QuotaTier::Receive, bytes) else { return Ok(()) };
+        let fits_reserve = is_reserved(entry) && self.usage.check(owner, QuotaTier::ReceiveUrgent, bytes).is_ok();
+        if fits_reserve || !state.would_store(entry) {
             return Ok(());
         }
-        let of_node = self.per_node.get(&owner).copied().unwrap_or(0);
-        let of_member = self.per_member.get(&owner.0).copied().unwrap_or(0);
-        if of_node >= NODE_LOGS_MAX {
-            return Err(Reject::Full { what: "logs of one node", limit: NODE_LOGS_MAX });
-        }
-        if of_member >= MEMBER_LOGS_MAX {
-            return Err(Reject::Full { what: "logs of one member", limit: MEMBER_LOGS_MAX });
-        }
-        let beyond: usize = self.per_member.values().map(|count| count.saturating_sub(MEMBER_LOGS_SHARE)).sum();
-        if of_member >= MEMBER_LOGS_SHARE && beyond >= LOGS_SHARED {
-            return Err(Reject::Full { what: "logs beyond the members' shares", limit: LOGS_SHARED });
-        }
-        Ok(())
+        self.usage.blocked.insert(owner);
+        Err(full.into())
     }
+
+    /// Counts an entry that has been accepted but is not stored yet.
+    pub(crate) fn charge_staged(&mut self, entry: &CheckedEntry) {
+        let (log, bytes) = (entry.header().log, entry.entry().charged_bytes());
+        if let Some(state) = self.logs.get(&log) {
+            *self.usage.staged.entry(log).or_default() += bytes;
+            self.usage.add(state.owner(), signed(bytes));
+        }
+    }
+
+    /// Replaces the staged entries that count, after a batch has been written or has failed.
+    pub(crate) fn reset_staged<'e>(&mut self, entries: impl Iterator<Item = &'e CheckedEntry>) {
+        for (log, bytes) in std::mem::take(&mut self.usage.staged) {
+            if let Some(state) = self.logs.get(&log).filter(|state| !state.is_void()) {
+                self.usage.add(state.owner(), -signed(bytes));
+            }
+        }
+        entries.for_each(|entry| self.charge_staged(entry));
+    }
+
+    /// Returns whether only the urgent entries of `log` are worth requesting, because its origin is over its quota.
+    pub(crate) fn is_blocked(&self, log: &LogId) -> bool {
+        let blocked = &self.usage.blocked;
+        !blocked.is_empty() && self.logs.get(log).is_some_and(|state| blocked.contains(&state.owner()))
+    }
+}
+
+impl Replica {
+    /// Replaces the bytes that the store has of each log, not counting entries that the charter voids.
+    ///
+    /// Call this after startup, after a batch with a charter is durable, and after a failed write. Sizes are those of
+    /// [`vatra_model::Entry::charged_bytes`].
+    pub fn set_stored_bytes(&mut self, stored: BTreeMap<LogId, u64>) {
+        self.logs.usage.stored = stored;
+        self.recount_usage();
+    }
+
+    /// Adds `bytes`, which may be negative, to the stored bytes of `log`. Call this after every commit that changes
+    /// them, and before reporting [`crate::Input::Persisted`].
+    pub fn add_stored_bytes(&mut self, log: LogId, bytes: i64) {
+        let stored = self.logs.usage.stored.entry(log).or_default();
+        *stored = stored.saturating_add_signed(bytes);
+        if *stored == 0 {
+            self.logs.usage.stored.remove(&log);
+        }
+        let Some(owner) = self.logs.get(&log).filter(|state| !state.is_void()).map(LogState::owner) else { return };
+        self.logs.usage.add(owner, bytes);
+        if bytes < 0 {
+            self.resume_blocked(|member| member == owner.0);
+        }
+    }
+
+    /// Recomputes the totals, after the charter or the set of logs has changed.
+    pub(crate) fn recount_usage(&mut self) {
+        let Logs { logs, usage, .. } = &mut self.logs;
+        usage.quota = self.trust.charter().current().quota;
+        (usage.nodes, usage.members) = Default::default();
+        for (log, state) in logs.iter().filter(|(_, state)| !state.is_void()) {
+            let entries: u64 = [&usage.stored, &usage.staged].iter().filter_map(|bytes| bytes.get(log)).sum();
+            usage.add(state.owner(), signed(entries + usage.quota.log_bytes()));
+        }
+        self.resume_blocked(|_| true);
+    }
+
+    /// Requests again what was rejected from the members that may have room now.
+    fn resume_blocked(&mut self, has_room: impl Fn(MemberCode) -> bool) {
+        if self.logs.usage.blocked.extract_if(.., |(member, _)| has_room(*member)).count() > 0 {
+            self.fetch.clear_responses();
+            self.fetch.invalidate_plan();
+            self.forks.strays.reset_backoff();
+        }
+        self.fetcher().readmit_logs();
+    }
+
+    /// Checks that this node may write `bytes` more bytes (see [`publication_bytes`]), in addition to the changes that
+    /// are waiting to be signed.
+    ///
+    /// # Errors
+    /// Returns [`QuotaExceeded`] if this node's share or its member's quota has no room at `tier`.
+    pub fn check_local_quota(&self, tier: QuotaTier, bytes: u64) -> Result<(), QuotaExceeded> {
+        let (usage, me) = (&self.logs.usage, self.identity.owner());
+        usage.check(me, tier, bytes.saturating_add(self.writes.outbox.charged_bytes()))
+    }
+
+    /// Returns the usage of every node key that has a valid log, sorted by member and key.
+    pub fn quota_usage(&self) -> impl Iterator<Item = OriginUsage> {
+        let usage = &self.logs.usage;
+        usage.nodes.iter().map(|(&(member, node), &bytes)| OriginUsage {
+            member,
+            node,
+            bytes,
+            is_blocked: usage.blocked.contains(&(member, node)),
+        })
+    }
+}
+
+/// Returns an upper bound of the bytes that a publication of `changes` uses of the quota.
+#[must_use]
+pub fn publication_bytes(changes: &[Vec<u8>], is_sealed: bool) -> u64 {
+    // Sealing adds 32 bytes and pads the result to a power of two.
+    let len =
+        |change: &Vec<u8>| if is_sealed { (change.len() + 32).next_power_of_two().max(256) } else { change.len() };
+    changes.iter().map(|change| charged_bytes(1, 4 + len(change))).sum()
 }

@@ -44,8 +44,7 @@ impl Replica {
         for log in self.known_logs().collect::<Vec<_>>() {
             self.end_log(&log);
         }
-        let me = self.identity.owner();
-        self.fetcher().readmit_logs(me);
+        self.recount_usage();
         if !reopened.is_empty() {
             // The heights that peers reported were capped at the old ends.
             for (peer, mut heights) in self.peers.last_frontiers() {

@@ -2,14 +2,12 @@ use std::sync::Arc;
 
 use proptest::prelude::*;
 use vatra_model::certificate::NodeCertificate;
-use vatra_model::charter::LogEnd;
 use vatra_model::charter::MemberRole;
-use vatra_model::limits::{
-    AHEAD_ENTRIES_MAX, AHEAD_FREE_MAX, LOGS_MAX, MEMBER_AHEAD_MAX, MEMBER_LOGS_MAX, MEMBER_LOGS_SHARE, NODE_LOGS_MAX,
+use vatra_model::limits::{AHEAD_ENTRIES_MAX, AHEAD_FREE_MAX, MEMBER_AHEAD_MAX};
+use vatra_model::{
+    CheckedEntry, Class, Entry, EntryDraft, Hlc, Incarnation, Public, Realm, Secret, WallMs,
 };
-use vatra_model::{CheckedEntry, Class, Entry, EntryDraft, Hlc, Incarnation, Public, Realm, Secret, WallMs};
 
-use super::quota::LOGS_SHARED;
 use super::*;
 use crate::input::Reject;
 
@@ -147,67 +145,23 @@ fn only_written_entries_become_durable() {
 }
 
 #[test]
-fn log_quotas_reserve_slots_for_own_logs_and_other_members() {
+fn logs_count_against_the_quota_except_that_own_logs_always_fit() {
     let mut logs = Logs::default();
-    let numbered = |number: u64, key: NodeKey| {
-        let mut checked = checked_log();
-        checked.certificate.key = key;
-        checked.id = LogId::derive(checked.certificate.member, &key, Incarnation(number));
-        checked
+    let template = checked_log();
+    let me = (template.certificate.member, NodeKey([1; 32]));
+    let mut register = |member: &str, key: u8, count: u32| {
+        let mut checked = template.clone();
+        (checked.certificate.member, checked.certificate.key) = (member.parse().expect("valid"), NodeKey([key; 32]));
+        let fits = |number: &u32| {
+            checked.id = LogId([key; 16]);
+            checked.id.0[..4].copy_from_slice(&number.to_be_bytes());
+            logs.register(checked.clone(), me).is_ok()
+        };
+        (0..count).take_while(fits).count()
     };
-    let (key, other) = (NodeKey([1; 32]), NodeKey([2; 32]));
-    let me = (checked_log().certificate.member, key);
-    let admitted = (0..).take_while(|number| logs.register(numbered(*number, other), me).is_ok()).count();
-    assert_eq!(admitted, NODE_LOGS_MAX, "logs are limited per node");
-    let of_member = |number: u64| numbered(number, NodeKey([(number % 200) as u8 + 10; 32]));
-    let more = (0..).take_while(|number| logs.register(of_member(*number), me).is_ok()).count();
-    assert_eq!(admitted + more, MEMBER_LOGS_MAX, "logs are limited per member");
-    let of_other = |member: &str, number: u64| {
-        let mut checked = of_member(number);
-        checked.certificate.member = member.parse().expect("valid member code");
-        checked.certificate.key.0[31] ^= u8::try_from(member.len()).expect("member code is short");
-        checked.id = checked.certificate.log(Incarnation(number));
-        checked
-    };
-    let mut take =
-        |member: &str| (0..).take_while(|number| logs.register(of_other(member, *number), me).is_ok()).count();
-    let beyond = MEMBER_LOGS_MAX - MEMBER_LOGS_SHARE;
-    assert_eq!(
-        take("LTV"),
-        LOGS_SHARED - beyond + MEMBER_LOGS_SHARE,
-        "the second member gets the rest of the shared pool"
-    );
-    assert_eq!(
-        (take("LV"), take("EE")),
-        (MEMBER_LOGS_SHARE, MEMBER_LOGS_SHARE),
-        "other members keep their shares when the pool is full"
-    );
-    assert_eq!(logs.register(numbered(1 << 40, key), me), Ok(()));
-}
-
-/// Members repeatedly exhaust the quota, have their keys revoked, and continue with new keys.
-#[test]
-fn revoked_logs_free_quota_and_are_evicted() {
-    let mut logs = Logs::default();
-    let me = (checked_log().certificate.member, NodeKey([1; 32]));
-    for round in 0..4 {
-        let mut admitted = 0;
-        for (member, node) in ["AT", "BE", "CZ", "DK"].into_iter().flat_map(|member| [(member, 0), (member, 1)]) {
-            let numbered = |number: u64| {
-                let mut checked = checked_log();
-                checked.certificate.member = member.parse().expect("valid member code");
-                checked.certificate.key.0 = [100 + 2 * round + node; 32];
-                checked.id = checked.certificate.log(Incarnation(number));
-                checked
-            };
-            admitted += (0..).take_while(|number| logs.register(numbered(*number), me).is_ok()).count();
-        }
-        assert_eq!(admitted, LOGS_SHARED + 4 * MEMBER_LOGS_SHARE, "round {round}");
-        assert!(logs.len() <= LOGS_MAX);
-        for log in logs.iter().map(|(log, _)| *log).collect::<Vec<_>>() {
-            logs.end_at(&log, LogEnd { last: None });
-        }
-    }
+    assert_eq!(register("UA", 2, 50_000), 20_480, "the share of a node key, with its reserve");
+    assert_eq!((register("UA", 3, 50_000), register("UA", 4, 1)), (20_480, 0), "the quota of the member");
+    assert_eq!((register("LT", 5, 5_000), register("UA", 1, 10)), (5_000, 10));
 }
 
 proptest! {

@@ -1,10 +1,9 @@
-//! Log quotas: which logs count towards them, and how revocation frees them.
+//! The storage quota at a receiver: what counts towards it, what is requested beyond it, and what frees it.
 
 use std::sync::Arc;
 
 use vatra_model::certificate::NodeCertificate;
-use vatra_model::charter::{Charter, Revocation};
-use vatra_model::limits::NODE_LOGS_MAX;
+use vatra_model::charter::{Charter, Quota, Revocation};
 use vatra_model::wire::{LogDescriptor, Message, WantClasses};
 use vatra_model::{
     CheckedEntry, EntryHash, ForkProof, Frontier, Incarnation, LogId, Secret, Seq, SignedHeader, WallMs,
@@ -63,6 +62,22 @@ impl Writer {
         node.height(self.log(incarnation))
     }
 
+    /// Has peer 1 push first entries of decreasing size until the node has no room for another log of this key.
+    fn fill(&self, node: &mut Node) {
+        let mut incarnation = 1_000;
+        for size in [60_000, 6_000, 600, 1] {
+            while {
+                incarnation += 1;
+                let checked =
+                    node.replica.trust().check_log(self.descriptor(incarnation)).expect("certificate is valid");
+                let entries = vec![Arc::new(self.entry(incarnation, &"x".repeat(size)))];
+                node.act([Input::Entries { peer: Some(key(1)), request: None, logs: vec![checked], entries }]);
+                node.replica.descriptor(&self.log(incarnation)).is_some()
+                    && (size == 1 || node.height(self.log(incarnation)) == 1)
+            } {}
+        }
+    }
+
     /// Builds a proof that an incarnation has two different first entries.
     fn fork(&self, incarnation: u64) -> ForkProof {
         let header = |payload| SignedHeader::of(self.entry(incarnation, payload).entry());
@@ -79,6 +94,12 @@ fn with_revocations(charter: &Charter, writers: &[Writer]) -> Charter {
             .map(|key| Revocation { name: String::new(), only_of: None, key: *key, cut: Default::default() })
             .collect();
     })
+}
+
+/// Returns a charter with the smallest share per node, and room for two nodes per member.
+fn small_quota() -> Charter {
+    let quota = Quota { member_bytes: 2 * Quota::BYTES_MIN, node_bytes: Quota::BYTES_MIN };
+    next_epoch(&charter(MEMBERS), MEMBERS, |epoch| epoch.quota = quota)
 }
 
 fn linked(charter: Charter) -> Node {
@@ -152,34 +173,43 @@ fn revoked_log_with_valid_entry_is_registered() {
     assert_eq!((writer.write(&mut node, 1), writer.write(&mut node, 2)), (1, 0));
 }
 
-/// Two members fill the shared pool, which blocks an honest member that has used up its own share.
 #[test]
-fn revocation_frees_log_quota() {
-    let honest = Writer::new(5, 60);
-    let thieves = [(8, 70), (8, 71), (9, 72), (9, 73)].map(|(member, seed)| Writer::new(member, seed));
-    let first = charter(MEMBERS);
-    let mut node = linked(first.clone());
-    for incarnation in 0..32 {
-        assert_eq!(honest.write(&mut node, incarnation), 1);
-    }
-    for thief in &thieves {
-        for incarnation in 0..NODE_LOGS_MAX as u64 {
-            thief.deliver(&mut node, incarnation);
+fn stolen_keys_fill_only_their_share_and_revocation_frees_it() {
+    let thieves = [70, 71].map(|seed| Writer::new(9, seed));
+    let (same_member, other_member) = (Writer::new(9, 74), Writer::new(5, 60));
+    let mut node = linked(small_quota());
+    thieves[0].fill(&mut node);
+    assert_eq!((thieves[0].write(&mut node, 1), same_member.write(&mut node, 1)), (0, 1));
+    thieves[1].fill(&mut node);
+    assert_eq!((same_member.write(&mut node, 2), other_member.write(&mut node, 1)), (0, 1));
+    let of_member = node.replica.quota_usage().filter(|origin| origin.member == code(9));
+    let used: u64 = of_member.map(|origin| origin.bytes).sum();
+    assert!((2_621_000..=2_621_440).contains(&used), "the quota and a reserve of one quarter: {used}");
+    node.act([Input::Charter { bytes: with_revocations(&small_quota(), &thieves).encode() }]);
+    assert_eq!(same_member.write(&mut node, 2), 1);
+}
+
+#[test]
+fn blocked_log_is_searched_only_for_urgent_entries_until_it_has_room() {
+    let writer = Writer::new(9, 70);
+    let (log, mut node) = (writer.log(1), linked(small_quota()));
+    let checked = node.replica.trust().check_log(writer.descriptor(1)).expect("certificate is valid");
+    let entries = (10..40).map(|seq| Arc::new(writer.entry_at(1, seq, &"x".repeat(60_000)))).collect();
+    let effects = node.act([Input::Entries { peer: Some(key(1)), request: None, logs: vec![checked], entries }]);
+    let is_rejected = |event: &&Event| matches!(event, Event::Rejected { reject: Reject::Quota(_), .. });
+    assert_eq!((node.entries.len(), events(&effects).iter().filter(is_rejected).count()), (20, 10));
+    let (mut effects, mut classes) = (node.act([have(1, log, 40)]), Vec::new());
+    for _ in 0..300 {
+        effects.extend(node.run_for(200));
+        for (_, want) in wants(&std::mem::take(&mut effects)) {
+            classes.push(want.classes);
+            effects.extend(node.act([message(1, Message::Done { request: want.request, more: false })]));
         }
     }
-    assert_eq!(honest.write(&mut node, 100), 0, "the quota is exhausted");
-    let same_member = Writer::new(9, 74);
-    assert_eq!(same_member.write(&mut node, 1), 0);
-    node.act([Input::Charter { bytes: with_revocations(&first, &thieves).encode() }]);
-    assert_eq!(honest.write(&mut node, 101), 1);
-    assert_eq!(same_member.write(&mut node, 1), 1, "other nodes of the same member regain quota too");
-    let mut restarted = node.restarted(0);
-    restarted.greet(1, &Frontier::default());
-    assert_eq!(
-        (honest.write(&mut restarted, 102), same_member.write(&mut restarted, 2)),
-        (1, 1),
-        "the quota stays free after a restart"
-    );
+    assert!((2..=4).contains(&classes.len()) && classes.iter().all(|classes| classes.is_urgent()), "{classes:?}");
+    assert_eq!(node.replica.status(node.now).behind[&code(9)].entries, 20, "the rejected entries are still missing");
+    node.replica.add_stored_bytes(log, -120_000);
+    assert!(wants(&node.run_for(100)).iter().any(|(_, want)| !want.classes.is_urgent()));
 }
 
 /// Responds to each non-urgent request for an incarnation with three entries and `more`, and to urgent ones with
@@ -204,13 +234,10 @@ fn respond(node: &mut Node, writer: &Writer, incarnation: u64, effects: &mut Vec
 fn log_over_quota_is_not_requested_until_quota_is_freed() {
     let thieves = [70, 71].map(|seed| Writer::new(9, seed));
     let honest = Writer::new(9, 72);
-    let first = charter(MEMBERS);
+    let first = small_quota();
     let mut node = linked(first.clone());
-    for thief in &thieves {
-        for incarnation in 0..NODE_LOGS_MAX as u64 {
-            thief.deliver(&mut node, incarnation);
-        }
-    }
+    thieves.iter().for_each(|thief| thief.fill(&mut node));
+    let of_thieves = node.replica.rejected_logs();
     let (mut request_count, mut effects) = (0, node.act([have(1, honest.log(5), 10_000)]));
     for _ in 0..60 {
         for _ in 0..100 {
@@ -221,7 +248,7 @@ fn log_over_quota_is_not_requested_until_quota_is_freed() {
     }
     assert!((1..=12).contains(&request_count), "requests stop once the first entry has arrived: {request_count}");
     let status = node.replica.status(node.now);
-    assert_eq!((status.rejected_logs, status.behind[&code(9)].entries), (1, 0));
+    assert_eq!((status.rejected_logs, status.behind[&code(9)].entries), (of_thieves + 1, 0));
     let other = LogId([9; 16]);
     effects.extend(node.act([have(1, other, 1)]));
     effects.extend(node.run_for(500));
@@ -231,5 +258,5 @@ fn log_over_quota_is_not_requested_until_quota_is_freed() {
         wants(&effects).iter().any(|(_, want)| want.log == honest.log(5)),
         "the log is requested once it fits the quota"
     );
-    assert_eq!(node.replica.status(node.now).rejected_logs, 0);
+    assert_eq!(node.replica.status(node.now).rejected_logs, of_thieves);
 }

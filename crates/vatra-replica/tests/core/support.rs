@@ -98,6 +98,7 @@ pub(crate) fn charter(members: u8) -> Charter {
         groups: Default::default(),
         retention: None,
         grace_seconds: None,
+        quota: Default::default(),
     };
     Charter::from_first_epoch(signed(epoch, members)).expect("all members have signed")
 }
@@ -140,6 +141,7 @@ pub(crate) fn promoted() -> (Charter, Charter) {
         groups: Default::default(),
         retention: None,
         grace_seconds: None,
+        quota: Default::default(),
     };
     let before = Charter::from_first_epoch(signed(epoch, 2)).expect("all full members have signed");
     let after = next_epoch(&before, 2, |epoch| epoch.members[2].role = MemberRole::Member);
@@ -246,6 +248,9 @@ impl Node {
         self.rows.extend(batch.logs.iter().map(|(log, row)| (*log, row.clone())));
         for entry in &batch.entries {
             let (log, seq) = (entry.header().log, entry.header().seq.0);
+            if !batch.repaired.contains(&entry.hash()) {
+                self.replica.add_stored_bytes(log, entry.entry().charged_bytes().cast_signed());
+            }
             if batch.strays.contains(&entry.hash()) {
                 self.strays.insert((log, seq, entry.hash()), entry.clone());
             } else {

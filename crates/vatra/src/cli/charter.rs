@@ -5,6 +5,7 @@
 
 mod found;
 mod heads;
+mod quota;
 mod review;
 mod revoke;
 mod sign;
@@ -25,7 +26,7 @@ use super::print::{self, Printer};
 use super::reload;
 use super::target::Target;
 use crate::founding::charter_changes::{
-    describe_grace, describe_member_cut, describe_retention, describe_revocation, revoked_nodes,
+    describe_grace, describe_member_cut, describe_quota, describe_retention, describe_revocation, revoked_nodes,
 };
 use crate::founding::{
     CharterDraft, PublicMember, current_charter, fingerprint_of, install_charter, is_draft, is_request, write_public,
@@ -70,6 +71,8 @@ pub(crate) enum CharterCommand {
         /// Grace period, such as 14d. Omit it for the default of 7 days.
         time: Option<humantime::Duration>,
     },
+    /// Set the storage quota of each member and node key in a draft.
+    Quota(quota::QuotaArgs),
     /// Revoke a node key in a draft (queries a running node for the last valid entries).
     Revoke(revoke::RevokeArgs),
     /// Display a draft and sign it with a member's root key.
@@ -173,6 +176,7 @@ pub(crate) fn run(command: CharterCommand, target: &Target, out: &mut Printer) -
             draft.replace(&path)?;
             print_draft(&draft, target, out)
         }
+        CharterCommand::Quota(args) => print_draft(&quota::run(&args)?, target, out),
         CharterCommand::Sign(args) => sign::run(&args, target, out),
         CharterCommand::Verify(args) => verify(&args, target, out),
         CharterCommand::Show(args) => show(&args, target, out),
@@ -306,6 +310,7 @@ fn show(args: &ShowArgs, target: &Target, out: &mut Printer) -> anyhow::Result<E
             "members": members_json(&current.members), "revoked": revoked_json(&revocations, &certificates),
             "cuts": cuts_json(&cuts), "groups": current.groups, "retention": current.retention,
             "grace_seconds": current.grace_ms() / 1_000,
+            "quota": current.quota,
         }))?;
         return Ok(Exit::Success);
     }
@@ -316,6 +321,7 @@ fn show(args: &ShowArgs, target: &Target, out: &mut Printer) -> anyhow::Result<E
     }
     out.line(&describe_retention(current.retention.as_ref()))?;
     out.line(&describe_grace(current.grace_seconds))?;
+    out.line(&describe_quota(&current.quota))?;
     print_members(&current.members, out)?;
     for epoch in charter.epochs().iter().map(SignedEpoch::epoch) {
         let mut lines = epoch.cuts.iter().flat_map(describe_member_cut);

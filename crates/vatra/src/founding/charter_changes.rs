@@ -4,7 +4,7 @@
 //! is quoted. Structs are destructured exhaustively, so that a new signed field cannot be left out.
 
 use vatra_model::certificate::NodeCertificate;
-use vatra_model::charter::{CharterEpoch, CharterMember, Cut, MemberCut, Retention, Revocation};
+use vatra_model::charter::{CharterEpoch, CharterMember, Cut, MemberCut, Quota, Retention, Revocation, format_bytes};
 
 use super::fingerprint_of;
 
@@ -29,7 +29,7 @@ pub(crate) fn changes(
         cuts,
         groups,
         retention,
-        grace_seconds,
+        grace_seconds, quota,
     } = after;
     let mut changes = Vec::new();
     if let Some(before) = before.filter(|before| before.federation != *federation) {
@@ -70,6 +70,10 @@ pub(crate) fn changes(
     let previous = before.and_then(|before| before.grace_seconds);
     if previous != *grace_seconds {
         changes.push(format!("{} (until now, {})", describe_grace(*grace_seconds), describe_grace(previous)));
+    }
+    let previous = before.map_or(Quota::DEFAULT, |before| before.quota);
+    if previous != *quota {
+        changes.push(format!("{} (until now, {})", describe_quota(quota), describe_quota(&previous)));
     }
     changes.extend(revocations.iter().map(|revocation| describe_revocation(revocation, certificates)));
     changes.extend(cuts.iter().flat_map(describe_member_cut));
@@ -188,6 +192,12 @@ fn format_period(seconds: u32) -> String {
         1.. if seconds.is_multiple_of(86_400) => format!("{}d", seconds / 86_400),
         _ => humantime::format_duration(std::time::Duration::from_secs(seconds.into())).to_string(),
     }
+}
+
+/// Describes a storage quota.
+pub(crate) fn describe_quota(quota: &Quota) -> String {
+    let (member, node) = (format_bytes(quota.member_bytes), format_bytes(quota.node_bytes));
+    format!("the storage quota is {member} per member and {node} per node key")
 }
 
 /// Describes a retention policy.

@@ -13,7 +13,7 @@ use base64::prelude::BASE64_STANDARD;
 use serde::{Deserialize, Serialize};
 use vatra_model::certificate::{NodeCertificate, SignedCertificate};
 use vatra_model::charter::{
-    CHARTER_BYTES_MAX, Charter, CharterEpoch, CharterMember, MemberRole, Retention, Revocation, SignedEpoch,
+    CHARTER_BYTES_MAX, Charter, CharterEpoch, CharterMember, MemberRole, Quota, Retention, Revocation, SignedEpoch,
 };
 use vatra_model::{Audience, ChangeId, MemberCode, NodeKey, RootKey};
 use vatra_node::config::{FileKind, decode_certificate};
@@ -43,6 +43,7 @@ pub(crate) struct CharterDraft {
     groups: BTreeMap<String, Audience>,
     retention: Option<Retention>,
     grace_seconds: Option<u32>,
+    quota: Quota,
     /// Signed form of the epoch, present after the first signature. Its contents equal the fields above.
     signed: Option<SignedEpoch>,
 }
@@ -75,6 +76,8 @@ struct DraftFile {
     groups: BTreeMap<String, Audience>,
     retention: Option<Retention>,
     grace_seconds: Option<u32>,
+    #[serde(default)]
+    quota: Quota,
     #[serde(default, rename = "member")]
     members: Vec<DraftMember>,
     #[serde(default, rename = "revoked", skip_serializing_if = "Vec::is_empty")]
@@ -133,6 +136,7 @@ impl CharterDraft {
             groups: BTreeMap::new(),
             retention: None,
             grace_seconds: None,
+            quota: Default::default(),
             signed: None,
         }
     }
@@ -148,6 +152,7 @@ impl CharterDraft {
             groups: current.groups.clone(),
             retention: current.retention.clone(),
             grace_seconds: current.grace_seconds,
+            quota: current.quota,
             revocations: previous.own_revocations_for_epoch(),
             certificates: Vec::new(),
             nodes: Vec::new(),
@@ -241,6 +246,13 @@ impl CharterDraft {
     /// Returns whether the log heads of a node are recorded.
     pub(crate) fn has_heads(&self) -> bool {
         !self.nodes.is_empty()
+    }
+
+    /// Sets the storage quota.
+    pub(crate) fn set_quota(&mut self, quota: Quota) -> anyhow::Result<()> {
+        self.ensure_unsigned()?;
+        self.quota = quota;
+        Ok(self.epoch().check()?)
     }
 
     /// Returns the revocations added by this epoch.
@@ -439,6 +451,7 @@ impl CharterDraft {
             groups: self.groups.clone(),
             retention: self.retention.clone(),
             grace_seconds: self.grace_seconds,
+            quota: self.quota,
         };
         epoch.cuts = self.previous.iter().flat_map(|previous| member_cuts(previous, &epoch, &self.nodes)).collect();
         epoch
@@ -463,6 +476,7 @@ impl CharterDraft {
             groups: file.groups,
             retention: file.retention,
             grace_seconds: file.grace_seconds,
+            quota: file.quota,
             signed,
         };
         for DraftRevocation { key, certificates, .. } in &file.revocations {
@@ -495,6 +509,7 @@ impl CharterDraft {
             groups: self.groups.clone(),
             retention: self.retention.clone(),
             grace_seconds: self.grace_seconds,
+            quota: self.quota,
             federation: self.federation.clone(),
             epoch: self.epoch_number(),
             previous: self.previous.as_ref().map(|charter| BASE64_STANDARD.encode(charter.encode())),

@@ -30,6 +30,7 @@ fn ingest() -> Ingest {
         groups: Default::default(),
         retention: None,
         grace_seconds: None,
+        quota: Default::default(),
     };
     let mut signed = SignedEpoch::draft(epoch).expect("epoch is valid");
     signed.sign(&root);

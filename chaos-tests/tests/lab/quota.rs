@@ -1,0 +1,57 @@
+//! The storage quota on real nodes: the charter command, the API error, findings and metrics.
+
+use anyhow::Result;
+use chaos_tests::lab::{Lab, LabConfig};
+use serde_json::{Value, json};
+
+use crate::erasure::vatra;
+
+const UA: usize = 0;
+const LT: usize = 1;
+
+fn alert(severity: &str) -> Value {
+    json!({"kind": "outage", "title": "Grid", "severity": severity, "sectors": ["energy"], "tlp": "green",
+        "body": "x".repeat(15_000)})
+}
+
+fn has_finding(lab: &Lab, node: usize, code: &str) -> Result<bool> {
+    Ok(lab.cli(node).run(["doctor", "--json"])?.stdout.contains(&format!("\"{code}\"")))
+}
+
+#[test]
+fn full_quota_is_reported_at_both_ends_and_survives_repair() -> Result<()> {
+    let mut lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
+    lab.amend_charter("quota", &["2MiB"])?;
+    let mut count = 0;
+    let rejection = loop {
+        let response = lab.client(UA).post("/api/v1/alerts", &alert("minor"))?;
+        if response.expect_status(201).is_err() {
+            break response.expect_status(507)?;
+        }
+        count += 1;
+        if count == 60 {
+            assert!(has_finding(&lab, UA, "quota-low")?);
+        }
+        assert!(count < 100, "the quota is not enforced");
+    };
+    assert_eq!(
+        (&rejection["type"], &rejection["limit"]),
+        (&json!("urn:vatra:problem:quota-exceeded"), &json!(1 << 20))
+    );
+    lab.client(UA).publish(&alert("extreme"))?;
+    lab.wait_alert_count(count + 1, 30)?;
+    assert!(has_finding(&lab, UA, "quota-reached")? && has_finding(&lab, LT, "quota-reached")?);
+    lab.wait_until(30, "metric", || {
+        let text = lab.client(LT).get("/metrics")?.text;
+        let used = text.lines().find_map(|line| line.strip_prefix("vatra_quota_used_bytes{member=\"UA\"} "));
+        Ok(used.is_some_and(|used| used.parse::<u64>().is_ok_and(|used| used > 1 << 20)))
+    })?;
+    lab.node_mut(UA).stop()?;
+    vatra(&lab, UA, "fsck --repair")?;
+    lab.start(UA)?;
+    lab.client(UA).post("/api/v1/alerts", &alert("minor"))?.expect_status(507)?;
+    lab.amend_charter("quota", &["1GiB", "--per-node", "8MiB"])?;
+    lab.client(UA).publish(&alert("minor"))?;
+    assert!(!has_finding(&lab, UA, "quota-reached")?);
+    lab.wait_alert_count(count + 2, 30).map(drop)
+}
