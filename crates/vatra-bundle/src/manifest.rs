@@ -9,13 +9,15 @@ use minicbor::{Decoder, Encoder};
 use sha2::{Digest, Sha256};
 use vatra_model::certificate::{CERTIFICATE_BYTES_MAX, SignedCertificate};
 use vatra_model::keys::LABEL_BUNDLE;
-use vatra_model::limits::LOGS_MAX;
 use vatra_model::{EntryHash, LogId, MemberCode, Public, Secret, SignatureBytes, VerifyError, WallMs};
 
 use crate::cbor::{self, Malformed};
 
 /// Maximum length of [`Manifest::software`] in bytes.
 pub const SOFTWARE_BYTES_MAX: usize = 64;
+
+/// Maximum number of logs in [`Manifest::logs`].
+pub const MANIFEST_LOGS_MAX: usize = 4096;
 
 /// Type tag of a signed manifest. Both statements use the same signature label, so the tag keeps them distinct.
 const KIND_MANIFEST: u64 = 1;
@@ -68,7 +70,7 @@ pub struct Manifest {
     pub software: String,
     /// Member that the bundle was exported for, if any.
     pub receiver: Option<MemberCode>,
-    /// All logs known to the exporter, sorted by id.
+    /// Up to [`MANIFEST_LOGS_MAX`] logs known to the exporter, sorted by id. Informational only.
     pub logs: Vec<LogRange>,
 }
 
@@ -136,7 +138,7 @@ impl Manifest {
             code => Some(code.parse().map_err(|_| Malformed("receiver"))?),
         };
         let mut logs = Vec::new();
-        for _ in 0..cbor::list(&mut d, "logs", LOGS_MAX)? {
+        for _ in 0..cbor::list(&mut d, "logs", MANIFEST_LOGS_MAX)? {
             cbor::array(&mut d, "log", 4)?;
             logs.push(LogRange {
                 log: LogId(cbor::fixed(&mut d, "log")?),

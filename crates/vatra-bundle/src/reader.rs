@@ -8,7 +8,6 @@ use sha2::{Digest, Sha256};
 use vatra_model::certificate::{NodeCertificate, SignedCertificate};
 use vatra_model::charter::{AdmitError, Charter};
 use vatra_model::codec;
-use vatra_model::limits::LOGS_MAX;
 use vatra_model::pack::Packer;
 use vatra_model::wire::{EntriesFrame, LogDescriptor, Run};
 use vatra_model::{CheckedEntry, EntryError, ForkProof, LogId, Public, Seq};
@@ -262,8 +261,8 @@ impl<R: Read> BundleReader<R> {
         if self.logs.contains_key(&log.id) {
             return Ok(None);
         }
-        if self.logs.len() >= LOGS_MAX {
-            let what = format!("the bundle describes more than {LOGS_MAX} logs");
+        if self.logs.len() >= crate::BUNDLE_LOGS_MAX {
+            let what = format!("the bundle describes more than {} logs", crate::BUNDLE_LOGS_MAX);
             return Err(ReadError::Malformed { offset, what });
         }
         self.logs.insert(log.id, (descriptor.clone(), public));

@@ -6,7 +6,6 @@
 use minicbor::{Decoder, Encoder};
 use vatra_model::certificate::{CERTIFICATE_BYTES_MAX, SignedCertificate};
 use vatra_model::keys::LABEL_RECEIPT;
-use vatra_model::limits::LOGS_MAX;
 use vatra_model::{EntryHash, Frontier, Head, LogId, Public, Secret, WallMs};
 
 use crate::cbor::{self, Malformed};
@@ -17,7 +16,9 @@ use crate::section::FORMAT_VERSION;
 /// Magic number at the start of a receipt or frontier file.
 pub const RECEIPT_MAGIC: [u8; 8] = *b"\x89VTR\r\n\x1a\n";
 /// Maximum size of a receipt in bytes.
-pub const RECEIPT_BYTES_MAX: usize = 512 * 1024;
+pub const RECEIPT_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// Maximum number of logs in a receipt. An exporter sends the logs that a receipt omits again.
+pub const RECEIPT_LOGS_MAX: usize = 65_536;
 
 /// Outcome of importing the entries of a bundle.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,7 +64,7 @@ impl Receipt {
         if self.import.is_some() { "receipt" } else { "frontier file" }
     }
 
-    /// Signs the receipt and returns the contents of the file.
+    /// Signs the receipt and returns the contents of the file. Only the [`RECEIPT_LOGS_MAX`] longest logs are listed.
     #[must_use]
     pub fn sign(&self, secret: &Secret) -> Vec<u8> {
         let mut bytes = RECEIPT_MAGIC.to_vec();
@@ -73,12 +74,16 @@ impl Receipt {
     }
 
     fn encode(&self) -> Vec<u8> {
-        let mut bytes = Vec::with_capacity(512 + self.frontier.0.len() * 72);
+        let mut heads = Vec::from_iter(&self.frontier.0);
+        heads.sort_by_key(|(_, head)| std::cmp::Reverse(head.height));
+        heads.truncate(RECEIPT_LOGS_MAX);
+        heads.sort_unstable_by_key(|(log, _)| **log);
+        let mut bytes = Vec::with_capacity(512 + heads.len() * 72);
         let mut e = Encoder::new(&mut bytes);
         let written: Result<_, minicbor::encode::Error<std::convert::Infallible>> = (|| {
             e.array(5)?.bytes(&self.founding)?.bytes(&self.certificate)?.u64(self.issued.0)?;
-            e.array(self.frontier.0.len() as u64)?;
-            for (log, head) in &self.frontier.0 {
+            e.array(heads.len() as u64)?;
+            for (log, head) in heads {
                 e.array(3)?.bytes(&log.0)?.u64(head.height)?.bytes(&head.head.0)?;
             }
             match &self.import {
@@ -101,7 +106,7 @@ impl Receipt {
         let issued = WallMs(cbor::unsigned(&mut d, "time")?);
         let mut frontier = Frontier::default();
         let mut last = None;
-        for _ in 0..cbor::list(&mut d, "logs", LOGS_MAX)? {
+        for _ in 0..cbor::list(&mut d, "logs", RECEIPT_LOGS_MAX)? {
             cbor::array(&mut d, "log", 3)?;
             let log = LogId(cbor::fixed(&mut d, "log")?);
             let height = cbor::unsigned(&mut d, "height")?;

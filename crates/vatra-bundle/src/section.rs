@@ -30,7 +30,9 @@ pub(crate) const OPTIONAL_BIT: u8 = 0x80;
 /// Kind of the optional section that contains fork proofs.
 pub const SECTION_FORK_PROOFS: u8 = OPTIONAL_BIT | 1;
 
-/// Maximum size of a signed manifest in bytes. Large enough for one range per log at the maximum number of logs.
+/// Maximum number of logs that one bundle describes. An exporter leaves further logs to the next bundle.
+pub const BUNDLE_LOGS_MAX: usize = 2 * crate::RECEIPT_LOGS_MAX;
+/// Maximum size of a signed manifest in bytes. Large enough for the maximum number of log ranges.
 pub const MANIFEST_BYTES_MAX: usize = 512 * 1024;
 /// Maximum size of the charter section in bytes.
 pub const CHARTER_SECTION_BYTES_MAX: usize = CHARTER_BYTES_MAX;

@@ -29,6 +29,9 @@ pub const PROTOCOL_VERSION: u16 = 3;
 pub const FRAME_ENTRIES_BYTES: usize = 256 * 1024;
 /// Maximum number of logs listed in one message.
 pub const MESSAGE_LOGS_MAX: usize = 4096;
+/// Number of logs that a sender puts in one [`Message::Frontier`]. After a message with that many, the receiver requests
+/// the rest with [`Message::Resume`].
+pub const FRONTIER_PAGE_LOGS: usize = 2048;
 /// Maximum number of pulses in one message.
 pub const PULSES_MAX: usize = 256;
 /// Maximum number of log heights in one pulse.
@@ -267,9 +270,9 @@ mod tests {
     fn maximum_log_count_fits_in_one_message() {
         // Real ids and hashes are incompressible, so the uncompressed size is the size on the wire.
         let log = |number: usize| LogId([u8::try_from(number % 251).expect("small"); 16]);
-        let heads = (0..crate::limits::LOGS_MAX).map(|n| (log(n), u64::MAX, EntryHash([7; 32]))).collect();
+        let heads = (0..MESSAGE_LOGS_MAX).map(|n| (log(n), u64::MAX, EntryHash([7; 32]))).collect();
         let frontier = Message::Frontier(FrontierDigest { complete: true, heads });
-        let heights: Vec<_> = (0..crate::limits::LOGS_MAX).map(|n| (log(n), u64::MAX)).collect();
+        let heights: Vec<_> = (0..MESSAGE_LOGS_MAX).map(|n| (log(n), u64::MAX)).collect();
         assert!(codec::encode(&frontier).len() < FRAME_BYTES_MAX / 2);
         assert!(codec::encode(&Message::Have { heights }).len() < FRAME_BYTES_MAX / 2);
     }

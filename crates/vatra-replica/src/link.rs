@@ -9,12 +9,15 @@ use std::sync::Arc;
 use vatra_model::certificate::SignedCertificate;
 use vatra_model::charter::AdmitError;
 use vatra_model::entry::EntryError;
-use vatra_model::limits::LOGS_MAX;
 use vatra_model::wire::{EntriesFrame, LogDescriptor, Run};
 use vatra_model::{CheckedEntry, Entry, LogId, NodeKey, Seq};
 
 use crate::input::Reject;
 use crate::trust::{CheckedLog, Trust};
+
+/// Number of descriptors after which the sender of a lane forgets what it has sent. The receiver keeps at least that
+/// many of the latest descriptors, so a lane can carry any number of logs.
+const LANE_LOGS: usize = 2048;
 
 /// The logs whose descriptors have been sent on one lane of a link. Create a new instance for each link.
 #[derive(Clone, Debug, Default)]
@@ -58,6 +61,9 @@ impl SentDescriptors {
     /// Records that `frame` was queued, so that later frames omit the descriptors of its logs.
     pub fn mark_sent(&mut self, frame: &EntriesFrame) {
         self.0.extend(frame.runs.iter().map(|run| run.log));
+        if self.0.len() >= LANE_LOGS {
+            self.0.clear();
+        }
     }
 
     /// Returns whether the descriptor of `log` has been sent. Lanes that agree on this can share an encoded frame.
@@ -74,6 +80,8 @@ pub struct ReceivedDescriptors {
     /// Descriptors that could not be verified on arrival, for example because only a newer charter lists their member.
     /// They are sent only once, so they are kept and checked again whenever entries arrive.
     unverified: BTreeMap<LogId, LogDescriptor>,
+    /// The logs that were described since the last eviction.
+    recent: BTreeSet<LogId>,
 }
 
 /// The verified entries of one frame.
@@ -94,12 +102,18 @@ impl ReceivedDescriptors {
     ///
     /// # Errors
     ///
-    /// Returns [`Reject`] for the first invalid descriptor or entry, for entries without a descriptor, or if the lane
-    /// has too many logs. No entries of the frame are returned in that case.
+    /// Returns [`Reject`] for the first invalid descriptor or entry, or for entries without a descriptor.
+    /// No entries of the frame are returned in that case.
     pub fn verify(&mut self, trust: &Trust, frame: EntriesFrame) -> Result<ReceivedEntries, Reject> {
         let mut received = ReceivedEntries { request: frame.request, entries: Vec::new(), skipped: None };
+        if self.recent.len() >= LANE_LOGS {
+            let recent = std::mem::take(&mut self.recent);
+            self.logs.retain(|log, _| recent.contains(log));
+            self.unverified.retain(|log, _| recent.contains(log));
+        }
         for descriptor in frame.logs {
-            self.add_descriptor(trust, descriptor, &mut received)?;
+            let log = self.add_descriptor(trust, descriptor, &mut received)?;
+            self.recent.insert(log);
         }
         for run in frame.runs {
             if let Some(unverified) = self.unverified.remove(&run.log) {
@@ -136,13 +150,9 @@ impl ReceivedDescriptors {
         trust: &Trust,
         descriptor: LogDescriptor,
         received: &mut ReceivedEntries,
-    ) -> Result<(), Reject> {
+    ) -> Result<LogId, Reject> {
         let certificate = SignedCertificate::decode(&descriptor.certificate).map_err(AdmitError::Certificate)?;
         let id = certificate.certificate().log(descriptor.incarnation);
-        let known = self.logs.contains_key(&id) || self.unverified.contains_key(&id);
-        if !known && self.logs.len() + self.unverified.len() >= LOGS_MAX {
-            return Err(Reject::Full { what: "logs on a link", limit: LOGS_MAX });
-        }
         match trust.check_log(descriptor.clone()) {
             Ok(log) => {
                 self.logs.insert(id, log);
@@ -154,6 +164,6 @@ impl ReceivedDescriptors {
             }
             Err(reject) => return Err(reject),
         }
-        Ok(())
+        Ok(id)
     }
 }

@@ -101,15 +101,24 @@ impl Snapshot {
         self.value(Space::Logs, &log.0)
     }
 
-    /// Returns the metadata of all logs in one page. The data model bounds their number.
+    /// Returns the metadata of all logs in one page. The storage quota bounds their number.
     ///
     /// # Errors
     /// See [`ReadError`].
     pub fn log_rows(&self) -> Result<Page<(LogId, Vec<u8>), LogId>, ReadError> {
-        let limits = PageLimits::rows(PAGE_ROWS_MAX);
-        self.page(Space::Logs, KeyRange::ALL, Direction::Forward, limits, LogId::from_slice, |log, value| {
-            Some((log, value.to_vec()))
-        })
+        let mut all: Page<(LogId, Vec<u8>), LogId> = Page::empty();
+        loop {
+            let from = all.last.map(|log| successor(&log.0));
+            let (range, limits) = (KeyRange { from: from.as_deref(), to: None }, PageLimits::rows(PAGE_ROWS_MAX));
+            let row = |log, value: &[u8]| Some((log, value.to_vec()));
+            let page = self.page(Space::Logs, range, Direction::Forward, limits, LogId::from_slice, row)?;
+            all.rows.extend(page.rows);
+            all.corrupt.extend(page.corrupt);
+            all.last = page.last.or(all.last);
+            if !page.has_more || page.last.is_none() {
+                return Ok(all);
+            }
+        }
     }
 
     /// Returns the rows that list the entries past the fork of `log`.

@@ -28,6 +28,16 @@ fn receipt_round_trips_with_issuer_certificate() {
 }
 
 #[test]
+fn receipt_of_too_many_logs_omits_the_shortest() {
+    let head = |number: u64| {
+        (LogId(u128::from(number).to_be_bytes()), Head { height: u64::MAX - number, head: EntryHash([7; 32]) })
+    };
+    let frontier = |count: usize| Frontier((0..count as u64).map(head).collect());
+    let signed = Receipt { frontier: frontier(vatra_bundle::RECEIPT_LOGS_MAX + 5), ..receipt(0, None) }.sign(&node(1));
+    assert!(SignedReceipt::open(&signed).unwrap().receipt().frontier == frontier(vatra_bundle::RECEIPT_LOGS_MAX));
+}
+
+#[test]
 fn receipt_signed_by_other_node_is_rejected() {
     let error = SignedReceipt::open(&receipt(3, None).sign(&node(0))).unwrap_err();
     assert!(matches!(error, ReceiptError::Signature(_)), "{error:?}");

@@ -41,11 +41,12 @@ pub struct Beacon {
     pub writable: bool,
     /// Hash of the node's full frontier.
     pub frontier_hash: [u8; 32],
-    /// Heights of all logs if `complete` is set, and otherwise of the logs that changed recently.
+    /// Heights of all logs if `complete` is set, and otherwise of the node's current log, the logs that changed
+    /// recently, and a rotating selection of the others.
     pub heights: Vec<(LogId, u64)>,
     /// Whether `heights` lists all the node's logs.
     pub complete: bool,
-    /// The node's encoded certificate. Present in complete beacons.
+    /// The node's encoded certificate. Always present in this version.
     pub certificate: Option<Vec<u8>>,
 }
 

@@ -7,8 +7,7 @@ use super::{
 };
 use crate::certificate::CERTIFICATE_BYTES_MAX;
 use crate::limits::{
-    BEACON_BYTES_MAX, ENTRY_CHANGES_MAX, FRAME_ENTRIES_MAX, LOGS_MAX, MESSAGE_STRAYS_MAX, SOFTWARE_BYTES_MAX,
-    WANT_STRAYS_MAX,
+    BEACON_BYTES_MAX, ENTRY_CHANGES_MAX, FRAME_ENTRIES_MAX, MESSAGE_STRAYS_MAX, SOFTWARE_BYTES_MAX, WANT_STRAYS_MAX,
 };
 use crate::wire::{CHARTER_PART_BYTES_MAX, CharterPart};
 
@@ -38,7 +37,7 @@ impl Message {
             Message::Charter { bytes } | Message::CharterPart(CharterPart { bytes, .. }) => {
                 check_limit("charter bytes", CHARTER_PART_BYTES_MAX, bytes.len())
             }
-            Message::Frontier(digest) => check_limit("frontier logs", LOGS_MAX, digest.heads.len()),
+            Message::Frontier(digest) => check_limit("frontier logs", MESSAGE_LOGS_MAX, digest.heads.len()),
             Message::Beacon(signed) => check_limit("beacon bytes", BEACON_BYTES_MAX, signed.body.len()),
             Message::Have { heights } => check_limit("announced logs", MESSAGE_LOGS_MAX, heights.len()),
             Message::Entries(frame) => check_entries(frame),
@@ -68,7 +67,7 @@ impl Message {
 }
 
 fn check_entries(frame: &EntriesFrame) -> Result<(), MessageTooLarge> {
-    check_limit("log descriptors", LOGS_MAX, frame.logs.len())?;
+    check_limit("log descriptors", MESSAGE_LOGS_MAX, frame.logs.len())?;
     for log in &frame.logs {
         check_limit("certificate bytes", CERTIFICATE_BYTES_MAX, log.certificate.len())?;
     }
@@ -147,10 +146,10 @@ mod tests {
             ("certificate bytes", CERTIFICATE_BYTES_MAX, Box::new(|n| hello(n, 0))),
             ("software version bytes", SOFTWARE_BYTES_MAX, Box::new(|n| hello(0, n))),
             ("charter bytes", CHARTER_PART_BYTES_MAX, Box::new(charter)),
-            ("frontier logs", LOGS_MAX, Box::new(frontier)),
+            ("frontier logs", MESSAGE_LOGS_MAX, Box::new(frontier)),
             ("beacon bytes", BEACON_BYTES_MAX, Box::new(beacon)),
             ("announced logs", MESSAGE_LOGS_MAX, Box::new(have)),
-            ("log descriptors", LOGS_MAX, Box::new(|n| frame(n, 0, 0, 0, 0))),
+            ("log descriptors", MESSAGE_LOGS_MAX, Box::new(|n| frame(n, 0, 0, 0, 0))),
             ("certificate bytes", CERTIFICATE_BYTES_MAX, Box::new(|n| frame(1, n, 0, 0, 0))),
             ("certificate bytes", CERTIFICATE_BYTES_MAX, Box::new(fork)),
             ("site message bytes", SITE_BYTES_MAX, Box::new(|n| Message::Site { bytes: vec![0; n] })),

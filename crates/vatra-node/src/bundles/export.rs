@@ -112,6 +112,20 @@ impl Bundles {
             ranges.push(LogRange { log: *id, from, height: head.height, head: head.head });
             logs.push(PlannedLog { id: *id, descriptor, from: from.min(to), to, fork, end });
         }
+        if logs.len() > vatra_bundle::BUNDLE_LOGS_MAX {
+            // Take turns between members, so that the logs of one cannot displace those of the others.
+            logs.retain(|log| log.from < log.to || log.fork.is_some());
+            let mut turns: BTreeMap<_, usize> = BTreeMap::new();
+            logs.sort_by_cached_key(|log| {
+                let turn = turns.entry(self.shared.views.origins.get(&log.id).map(|origin| origin.member)).or_default();
+                std::mem::replace(turn, *turn + 1)
+            });
+            logs.truncate(vatra_bundle::BUNDLE_LOGS_MAX);
+        }
+        // If the manifest cannot list every log, it lists those that the bundle has entries of.
+        ranges.sort_by_key(|range| range.from >= range.height);
+        ranges.truncate(vatra_bundle::MANIFEST_LOGS_MAX);
+        ranges.sort_unstable_by_key(|range| range.log);
         let charter = trust.charter().encode();
         let manifest = Manifest {
             founding: trust.charter().founding_hash(),

@@ -93,7 +93,9 @@ impl Fetcher<'_> {
     /// Records the heights that a peer reported, and schedules a fetch for each log on which the peer is ahead.
     pub(crate) fn learn_heights(&mut self, now: Now, key: NodeKey, heights: impl IntoIterator<Item = (LogId, u64)>) {
         let (mut ahead, mut may_repair) = (Vec::new(), false);
+        let known_logs = self.known_log_count();
         let Some(peer) = self.peers.get_mut(&key) else { return };
+        peer.heights.set_known_logs(known_logs);
         let wait = peer.path.push_wait_ms();
         for (log, height) in heights {
             // Entries past a fork or revocation are not part of the log, whichever peer announces them.

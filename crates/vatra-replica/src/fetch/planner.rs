@@ -182,9 +182,17 @@ impl Fetcher<'_> {
     /// Allows every lagging log to be requested. Logs that are still receiving pushes get a grace period first.
     pub(crate) fn allow_fetch_of_all(&mut self, now: Now) {
         let wait = self.peers.push_wait_ms();
-        let known: BTreeSet<LogId> =
-            self.peers.iter().flat_map(|(_, peer)| peer.heights.iter().map(|(log, _)| *log)).collect();
-        for log in known {
+        let mut ahead = BTreeSet::new();
+        for (_, peer) in self.peers.iter() {
+            // Both sides are sorted by log, so one pass compares them.
+            let mut ours = self.logs.iter().peekable();
+            for (log, height) in peer.heights.iter() {
+                while ours.next_if(|(other, _)| *other < log).is_some() {}
+                let state = ours.next_if(|(other, _)| *other == log).map(|(_, state)| state);
+                ahead.extend((*height > accepted_height(state)).then_some(*log));
+            }
+        }
+        for log in ahead {
             let target = self.target(&log);
             if target <= accepted_height(self.logs.get(&log)) {
                 continue;
@@ -243,12 +251,18 @@ impl Fetcher<'_> {
     fn lagging_logs(&self, urgent: bool) -> Vec<LogId> {
         let mut open = BTreeSet::new();
         for peer in self.peers.iter().map(|(_, peer)| peer).filter(|peer| has_free_slot(peer, urgent)) {
-            for (log, height) in peer.heights.iter() {
+            let mut consider = |log: &LogId| {
                 if let Some(fetch) = self.fetch.states.get(log)
-                    && fetch.fetch_below.min(*height) > accepted_height(self.logs.get(log))
+                    && fetch.fetch_below.min(peer.heights.of(log)) > accepted_height(self.logs.get(log))
                 {
                     open.insert((fetch.last_requested, *log));
                 }
+            };
+            // Iterate over the smaller set, so that old logs do not slow down every commit.
+            if self.fetch.states.len() < peer.heights.iter().len() {
+                self.fetch.states.keys().for_each(&mut consider);
+            } else {
+                peer.heights.iter().for_each(|(log, _)| consider(log));
             }
         }
         open.into_iter().map(|(_, log)| log).collect()

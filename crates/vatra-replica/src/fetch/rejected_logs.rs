@@ -7,13 +7,13 @@ use std::collections::BTreeMap;
 
 use vatra_model::LogId;
 use vatra_model::charter::{Charter, MemberRole, Writer};
-use vatra_model::limits::LOGS_MAX;
+use vatra_model::limits::UNKNOWN_LOGS_MAX;
 
 use super::{Fetch, Fetcher};
 
 /// Maximum number of cached rejections, enough for 16 peers that each store a full set of other logs. An evicted log is
 /// requested once more.
-const REJECTED_MAX: usize = 16 * LOGS_MAX;
+const REJECTED_MAX: usize = 16 * UNKNOWN_LOGS_MAX;
 
 /// The rejected logs and their writers.
 pub(super) type RejectedLogs = BTreeMap<LogId, Writer>;
@@ -47,6 +47,11 @@ impl Fetch {
 }
 
 impl Fetcher<'_> {
+    /// Returns the number of logs that this node stores or has rejected.
+    pub(crate) fn known_log_count(&self) -> usize {
+        self.logs.len() + self.fetch.rejected_logs.len()
+    }
+
     /// Resumes fetching the rejected logs that the charter now permits and that fit their origin's quota.
     pub(crate) fn readmit_logs(&mut self) {
         let charter = self.trust.charter();

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use vatra_model::limits::{LINKS_MAX, LOGS_MAX, MEMBERS_MAX};
+use vatra_model::limits::{LINKS_MAX, MEMBERS_MAX, UNKNOWN_LOGS_MAX};
 use vatra_model::wire::{
-    BEACON_ADDRESSES_MAX, Beacon, PULSE_AHEAD_MAX, PULSE_HEIGHTS_MAX, Pulse, SignedBeacon, SignedPulse,
+    BEACON_ADDRESSES_MAX, Beacon, MESSAGE_LOGS_MAX, PULSE_AHEAD_MAX, PULSE_HEIGHTS_MAX, Pulse, SignedBeacon, SignedPulse,
 };
-use vatra_model::{LogId, MemberCode, MonoMs, NodeKey};
+use vatra_model::{Frontier, LogId, MemberCode, MonoMs, NodeKey};
 
 /// Maximum number of nodes per member whose beacons are kept. It suffices for five sites, and stops one member from
 /// displacing others.
@@ -27,6 +27,8 @@ pub(crate) struct KnownBeacon {
     pub(crate) heights: BTreeMap<LogId, u64>,
     /// The flash entries beyond gaps that the latest pulse of this incarnation listed.
     pub(crate) ahead: Vec<(LogId, u64)>,
+    /// The hash of the local frontier that `heights` was last copied from, if no height has been added since.
+    adopted: Option<[u8; 32]>,
     pub(crate) last_seen: MonoMs,
 }
 
@@ -59,11 +61,13 @@ impl KnownBeacon {
         digest
     }
 
-    fn add_heights(&mut self, heights: &[(LogId, u64)]) {
+    fn add_heights(&mut self, heights: &[(LogId, u64)], local_logs: usize) {
         for (log, height) in heights {
             if let Some(known) = self.heights.get_mut(log) {
+                self.adopted.take_if(|_| *known != *height);
                 *known = *height;
-            } else if self.heights.len() < LOGS_MAX {
+            } else if self.heights.len() < local_logs + UNKNOWN_LOGS_MAX {
+                self.adopted = None;
                 self.heights.insert(*log, *height);
             }
         }
@@ -74,6 +78,8 @@ impl KnownBeacon {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Beacons {
     nodes: BTreeMap<NodeKey, KnownBeacon>,
+    /// Number of logs in the local frontier, which raises the number of heights kept per node.
+    local_logs: usize,
 }
 
 impl Beacons {
@@ -89,7 +95,7 @@ impl Beacons {
         now: MonoMs,
         member: impl Fn(&NodeKey) -> Option<MemberCode>,
     ) -> bool {
-        let too_long = beacon.heights.len() > LOGS_MAX || beacon.neighbours.len() > LINKS_MAX;
+        let too_long = beacon.heights.len() > MESSAGE_LOGS_MAX || beacon.neighbours.len() > LINKS_MAX;
         if too_long || beacon.addresses.len() > BEACON_ADDRESSES_MAX {
             return false;
         }
@@ -111,19 +117,18 @@ impl Beacons {
         if !is_newer {
             return false;
         }
-        let heights = match known {
-            Some(known) if !beacon.complete => known.heights.clone(),
-            _ => BTreeMap::new(),
-        };
         // A pulse follows the broadcast tree and may overtake the flooded beacon. Keep it if it is newer.
         let overtook = |(pulse, _): &(Pulse, SignedPulse)| pulse.boot == beacon.boot && pulse.counter > beacon.counter;
         let pulse = known.filter(|_| same_incarnation).and_then(|known| known.pulse.clone()).filter(overtook);
-        let (node, advertised) = (beacon.node, beacon.heights.clone());
         let ahead = known.filter(|_| same_incarnation).map(|known| known.ahead.clone()).unwrap_or_default();
-        let mut latest = KnownBeacon { beacon, signed, pulse: None, heights, ahead, last_seen: now };
-        latest.add_heights(&advertised);
+        // A new incarnation may have started from an older store, so its predecessor's heights do not carry over.
+        let earlier = self.nodes.remove(&beacon.node).filter(|_| same_incarnation && !beacon.complete);
+        let (heights, adopted) = earlier.map(|known| (known.heights, known.adopted)).unwrap_or_default();
+        let (node, advertised) = (beacon.node, beacon.heights.clone());
+        let mut latest = KnownBeacon { beacon, signed, pulse: None, heights, adopted, ahead, last_seen: now };
+        latest.add_heights(&advertised, self.local_logs);
         if let Some((pulse, _)) = &pulse {
-            latest.add_heights(&pulse.heights.clone());
+            latest.add_heights(&pulse.heights, self.local_logs);
         }
         latest.pulse = pulse;
         self.nodes.insert(node, latest);
@@ -159,10 +164,21 @@ impl Beacons {
     /// Stores a pulse. The caller must have checked `is_new_pulse` and verified the signature.
     pub(crate) fn accept_pulse(&mut self, pulse: Pulse, signed: SignedPulse, now: MonoMs) {
         let Some(known) = self.nodes.get_mut(&pulse.node) else { return };
-        known.add_heights(&pulse.heights);
+        known.add_heights(&pulse.heights, self.local_logs);
         known.ahead.clone_from(&pulse.ahead);
         known.last_seen = now;
         known.pulse = Some((pulse, signed));
+    }
+
+    /// Copies the heights of the local frontier to every node that advertises its `hash`. Beacons list only a few logs,
+    /// so this is how the heights of old logs become known without waiting for a full rotation.
+    pub(crate) fn adopt_equal_frontiers(&mut self, frontier: &Frontier, hash: [u8; 32]) {
+        self.local_logs = frontier.0.len();
+        for known in self.nodes.values_mut().filter(|known| known.frontier_hash() == hash) {
+            if known.adopted.replace(hash) != Some(hash) {
+                known.heights = frontier.0.iter().map(|(log, head)| (*log, head.height)).collect();
+            }
+        }
     }
 
     /// Returns the number of known nodes.
@@ -304,7 +320,8 @@ mod tests {
         let link = Neighbour { node: NodeKey([1; 32]), rtt_ms: 1, cost: 0 };
         let oversized = Beacon { neighbours: vec![link; LINKS_MAX + 1], ..beacon((1, 1), (1, 1), 1, true) };
         assert!(!accept(&mut beacons, &oversized, true));
-        let long = Beacon { heights: vec![(LogId([1; 16]), 1); LOGS_MAX + 1], ..beacon((1, 1), (1, 1), 1, true) };
+        let long =
+            Beacon { heights: vec![(LogId([1; 16]), 1); MESSAGE_LOGS_MAX + 1], ..beacon((1, 1), (1, 1), 1, true) };
         assert!(!accept(&mut beacons, &long, true));
         let of = |number: usize| {
             let mut key = [7; 32];

@@ -148,8 +148,10 @@ impl Replica {
             self.compare_charter(peer, &checked.beacon, effects);
         }
         if self.gossiper().accept_beacon(now, peer, checked, effects) {
-            let heights = self.gossip.beacons.get(&node).map(|latest| latest.heights.clone()).unwrap_or_default();
-            self.learn_heights(now, node, &heights.into_iter().collect::<Vec<_>>(), effects);
+            let listed = self.gossip.beacons.get(&node).into_iter().flat_map(|latest| {
+                latest.beacon.heights.iter().chain(latest.pulse.iter().flat_map(|(pulse, _)| &pulse.heights))
+            });
+            self.learn_heights(now, node, &listed.copied().collect::<Vec<_>>(), effects);
             if node == peer {
                 self.fetch.invalidate_plan();
             }

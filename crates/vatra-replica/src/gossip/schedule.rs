@@ -3,16 +3,15 @@
 //! A beacon carries the node's links, which rarely change, and is flooded when they do. A pulse carries heights, which
 //! change often, and follows the node's broadcast tree. Both intervals scale with the number of nodes and the message
 //! size, so that the gossip traffic received per node is roughly independent of mesh size. Periodic beacons repair any
-//! pulse that was lost while a tree changed.
+//! pulse that was lost while a tree changed. They list a bounded number of logs, so idle traffic does not grow as
+//! incarnations accumulate (ADR 0069).
 
 use core::net::SocketAddr;
 use std::collections::BTreeMap;
 
-use vatra_model::limits::{LINKS_MAX, LOGS_MAX};
-use vatra_model::wire::{
-    BEACON_ADDRESSES_MAX, Beacon, Neighbour, PULSE_AHEAD_MAX, PULSE_HEIGHTS_MAX, Pulse, SignedBeacon, SignedPulse,
-};
-use vatra_model::{LogId, MonoMs, NodeKey};
+use vatra_model::limits::LINKS_MAX;
+use vatra_model::wire::{BEACON_ADDRESSES_MAX, Beacon, Neighbour, PULSE_AHEAD_MAX, PULSE_HEIGHTS_MAX, Pulse, SignedBeacon, SignedPulse};
+use vatra_model::{Frontier, LogId, MonoMs, NodeKey};
 
 use super::{Cost, Gossip, Gossiper};
 use crate::input::{Effect, Now};
@@ -31,8 +30,10 @@ const REFRESH_METERED_MS: u64 = 600_000;
 const REFRESH_BYTES_PER_S: u64 = 512;
 /// Delay before a changed round-trip time is advertised, in milliseconds.
 const RTT_UPDATE_MS: u64 = 5_000;
-/// Maximum number of logs for which every beacon lists all heights.
-const COMPLETE_LOGS: usize = 64;
+/// Minimum number of unchanged logs that a beacon lists. With more nodes than this, it lists one log per node.
+const WINDOW_LOGS_MIN: u64 = 8;
+/// Maximum number of changed logs that a beacon lists.
+const CHANGED_LOGS_MAX: usize = 256;
 
 /// Lower and upper bound of the interval between pulses while heights keep changing, in milliseconds.
 const PULSE_MS: (u64, u64) = (2_000, 60_000);
@@ -59,8 +60,11 @@ pub(crate) struct BeaconSchedule {
     counter: u64,
     beacon_due: MonoMs,
     last_beacon: Option<MonoMs>,
-    last_complete: Option<MonoMs>,
-    /// The time of the last complete beacon that also went over metered links, or `None` if its contents have changed
+    /// The time at which `advertised_heights` and `window_start` last advanced.
+    last_refresh: MonoMs,
+    /// The first log of the rotating window of unchanged logs.
+    window_start: Option<LogId>,
+    /// The time of the last beacon that also went over metered links, or `None` if its contents have changed
     /// since.
     last_over_metered: Option<MonoMs>,
     pulse_due: MonoMs,
@@ -69,7 +73,7 @@ pub(crate) struct BeaconSchedule {
     links: BTreeMap<NodeKey, (u32, Cost)>,
     /// The addresses at which this node is reachable.
     addresses: Vec<SocketAddr>,
-    /// The heights in the last complete beacon.
+    /// The heights at the last refresh. Beacons list the logs that differ from them.
     advertised_heights: BTreeMap<LogId, u64>,
     /// The time of the last height change, for each log that pulses still report.
     recent: BTreeMap<LogId, MonoMs>,
@@ -86,7 +90,14 @@ impl BeaconSchedule {
         let counter = now.wall.0 / 1000;
         let (beacon_due, last_pulse) = (now.mono, now.mono);
         let pulse_due = now.mono.plus(PULSE_DELAY_MS);
-        BeaconSchedule { counter, beacon_due, pulse_due, last_pulse, ..BeaconSchedule::default() }
+        BeaconSchedule {
+            counter,
+            beacon_due,
+            pulse_due,
+            last_pulse,
+            last_refresh: now.mono,
+            ..BeaconSchedule::default()
+        }
     }
 
     /// Schedules a beacon as soon as pacing allows, for example after a link change or a new incarnation.
@@ -139,9 +150,19 @@ impl Gossip {
         self.beacons.len() as u64 + 1
     }
 
+    fn window_logs(&self) -> u64 {
+        self.node_count().max(WINDOW_LOGS_MIN)
+    }
+
+    /// Copies the local heights to the nodes that advertise the same frontier `hash`.
+    pub(crate) fn adopt_equal_frontiers(&mut self, frontier: &Frontier, hash: [u8; 32]) {
+        self.beacons.adopt_equal_frontiers(frontier, hash);
+    }
+
     /// Estimates the total size of all nodes' beacons in bytes, assuming that each is as large as ours.
     fn all_beacon_bytes(&self, peers: &Peers, logs: &Logs) -> u64 {
-        let own = BEACON_BYTES + LINK_BYTES * peers.iter().len() as u64 + LOG_BYTES * logs.len() as u64;
+        let listed = self.window_logs().min(logs.len() as u64);
+        let own = BEACON_BYTES + LINK_BYTES * peers.iter().len() as u64 + LOG_BYTES * listed;
         self.node_count() * own
     }
 
@@ -205,14 +226,33 @@ impl Gossiper<'_> {
         }
     }
 
-    fn sign_beacon(&mut self, now: Now, complete: bool) -> SignedBeacon {
+    /// Selects the heights for a beacon: our own log, the logs that changed since the last refresh, and a window that
+    /// rotates through all logs.
+    fn beacon_heights(&mut self, now: Now, frontier: &Frontier) -> Vec<(LogId, u64)> {
+        let is_refresh = now.mono.since(self.gossip.schedule.last_refresh) >= self.refresh_ms();
+        let (window, schedule) = (usize::try_from(self.gossip.window_logs()).unwrap_or(0), &mut self.gossip.schedule);
+        let height = |(log, head): (&LogId, &vatra_model::Head)| (*log, head.height);
+        let all = || frontier.0.iter().map(height);
+        let changed = all().filter(|(log, height)| schedule.advertised_heights.get(log) != Some(height));
+        let mut listed: BTreeMap<LogId, u64> = changed.take(CHANGED_LOGS_MAX).collect();
+        let start = schedule.window_start.unwrap_or(LogId([0; 16]));
+        let mut rotation = frontier.0.range(start..).map(height).chain(all());
+        listed.extend(rotation.by_ref().take(window));
+        listed
+            .extend(frontier.0.get_key_value(&self.identity.own_log()).map(height));
+        if is_refresh {
+            (schedule.last_refresh, schedule.window_start) = (now.mono, rotation.next().map(|(log, _)| log));
+            schedule.advertised_heights = all().collect();
+        }
+        listed.into_iter().collect()
+    }
+
+    fn sign_beacon(&mut self, now: Now) -> SignedBeacon {
         self.gossip.schedule.counter += 1;
         let frontier = self.logs.frontier();
         let frontier_hash = frontier.hash();
-        let all = frontier.0.iter().map(|(log, head)| (*log, head.height));
-        let is_unchanged =
-            |(log, height): &(LogId, u64)| self.gossip.schedule.advertised_heights.get(log) == Some(height);
-        let heights: Vec<(LogId, u64)> = all.filter(|item| complete || !is_unchanged(item)).take(LOGS_MAX).collect();
+        let heights = self.beacon_heights(now, &frontier);
+        let complete = heights.len() == frontier.0.len();
         let neighbours = self.gossip.schedule.links.iter().take(LINKS_MAX).map(|(node, (rtt_ms, cost))| Neighbour {
             node: *node,
             rtt_ms: *rtt_ms,
@@ -251,20 +291,12 @@ impl Gossiper<'_> {
         if self.gossip.schedule.links.is_empty() {
             return;
         }
-        let since_complete = self.gossip.schedule.last_complete.map_or(u64::MAX, |last| now.mono.since(last));
-        let complete = self.logs.len() <= COMPLETE_LOGS || since_complete >= self.refresh_ms();
-        let beacon = self.sign_beacon(now, complete);
-        if complete {
-            self.gossip.schedule.last_complete = Some(now.mono);
-            let frontier = self.logs.frontier();
-            self.gossip.schedule.advertised_heights =
-                frontier.0.iter().map(|(log, head)| (*log, head.height)).collect();
-        }
+        let beacon = self.sign_beacon(now);
         let schedule = &mut self.gossip.schedule;
         schedule.beacon = Some(beacon);
         // Pace per link: a node that also has fast links must not repeat its beacon over a metered link at their rate.
         let is_repeat = schedule.last_over_metered.is_some_and(|last| now.mono.since(last) < REFRESH_METERED_MS);
-        if complete && !is_repeat {
+        if !is_repeat {
             schedule.last_over_metered = Some(now.mono);
         }
         let me = self.identity.key();

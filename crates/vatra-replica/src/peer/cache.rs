@@ -28,6 +28,8 @@ pub(crate) struct Snapshot {
 pub(crate) struct CachedPeer {
     /// The last frontier received from the peer.
     pub(crate) received: Option<Arc<Snapshot>>,
+    /// Whether further pages of `received` are outstanding.
+    pub(crate) is_partial: bool,
     sent: VecDeque<Arc<Snapshot>>,
     /// For each node, the last beacon sent to or received from the peer, and the time of that exchange.
     beacons: BTreeMap<NodeKey, (BeaconVersion, MonoMs)>,
@@ -53,7 +55,7 @@ pub(crate) struct PeerCache {
 }
 
 impl Snapshot {
-    fn of(frontier: Frontier) -> Arc<Snapshot> {
+    pub(super) fn of(frontier: Frontier) -> Arc<Snapshot> {
         Arc::new(Snapshot { hash: frontier.hash(), frontier })
     }
 }

@@ -1,10 +1,11 @@
 //! Frontier (version vector) exchange.
 //!
 //! Peers first compare hashes, and then send only the heads that changed since a frontier which both remember. Peers
-//! whose advertised hash differs from ours are also polled periodically in round-robin order.
+//! whose advertised hash differs from ours are also polled periodically in round-robin order. A large frontier is sent
+//! in pages, each of which is a delta against the pages before it.
 
-use vatra_model::limits::LOGS_MAX;
-use vatra_model::wire::{FrontierDigest, Message};
+use vatra_model::limits::UNKNOWN_LOGS_MAX;
+use vatra_model::wire::{FRONTIER_PAGE_LOGS, FrontierDigest, Message};
 use vatra_model::{Frontier, Head, NodeKey};
 
 use super::Peers;
@@ -46,11 +47,11 @@ impl Peers {
     pub(super) fn record_equal_frontier(&mut self, now: Now, peer: NodeKey, frontier: Frontier) {
         let snapshot = self.cache.snapshot(frontier);
         let known = self.cache.entry(peer, now.mono);
-        known.received = Some(snapshot.clone());
+        (known.received, known.is_partial) = (Some(snapshot.clone()), false);
         known.record_sent(snapshot);
     }
 
-    /// Sends our frontier, as a delta if the peer's `Resume` named a frontier that we still remember.
+    /// Sends one page of our frontier, as a delta if the peer's `Resume` named a frontier that we still remember.
     pub(super) fn send_frontier(&mut self, now: Now, peer: NodeKey, ours: Frontier, effects: &mut Vec<Effect>) {
         let Some(state) = self.links.get_mut(&peer) else { return };
         let resume_from = state.resume_from.take();
@@ -59,10 +60,17 @@ impl Peers {
         let base = resume_from.and_then(|hash| known.find_sent(&hash));
         // A delta cannot express that a log has disappeared, as can happen after a failed write.
         let base = base.filter(|base| base.frontier.0.keys().all(|log| ours.frontier.0.contains_key(log)));
-        known.record_sent(ours.clone());
         let same = |log, head: &Head| base.as_ref().is_some_and(|base| base.frontier.0.get(log) == Some(head));
         let changed = ours.frontier.0.iter().filter(|(log, head)| !same(*log, head));
-        let heads = changed.map(|(log, head)| (*log, head.height, head.head)).collect();
+        let page: Vec<_> = changed.take(FRONTIER_PAGE_LOGS).map(|(log, head)| (*log, *head)).collect();
+        let heads = page.iter().map(|(log, head)| (*log, head.height, head.head)).collect();
+        if page.len() < FRONTIER_PAGE_LOGS {
+            known.record_sent(ours);
+        } else {
+            let mut sent = base.as_ref().map(|base| base.frontier.clone()).unwrap_or_default();
+            sent.0.extend(page);
+            known.record_sent(super::cache::Snapshot::of(sent));
+        }
         let digest = FrontierDigest { complete: base.is_none(), heads };
         effects.push(Effect::Send { peer, message: Message::Frontier(digest) });
     }
@@ -76,10 +84,8 @@ impl Replica {
         digest: &FrontierDigest,
         effects: &mut Vec<Effect>,
     ) -> Result<(), Reject> {
-        let limit = LOGS_MAX;
-        if digest.heads.len() > limit {
-            return Err(Reject::Full { what: "logs in a frontier", limit });
-        }
+        let limit = self.fetcher().known_log_count() + UNKNOWN_LOGS_MAX;
+        let is_partial = digest.heads.len() >= FRONTIER_PAGE_LOGS;
         let known = self.peers.cache.entry(peer, now.mono);
         let mut theirs = match &known.received {
             Some(received) if !digest.complete => received.frontier.clone(),
@@ -92,7 +98,12 @@ impl Replica {
         }
         let wait = self.peers.push_wait_ms();
         let snapshot = self.peers.cache.snapshot(theirs.clone());
-        self.peers.cache.entry(peer, now.mono).received = Some(snapshot);
+        let known = self.peers.cache.entry(peer, now.mono);
+        (known.received, known.is_partial) = (Some(snapshot), is_partial);
+        // Without room for another page, the periodic poll continues once the unknown logs have been fetched.
+        if is_partial && theirs.0.len() + FRONTIER_PAGE_LOGS <= limit {
+            self.peers.send_resume(peer, effects);
+        }
         for (log, head) in &theirs.0 {
             self.fork_exchange().compare_heads(now, peer, (*log, head.height, head.head), effects);
             self.learn_peer_heights(now, peer, [(*log, head.height)], effects);
@@ -104,12 +115,15 @@ impl Replica {
         }
         // A peer that is unaware of a fork at entry 0 may have no head for the log, so the loop above never compared
         // it.
-        let forked = self.logs.iter().filter(|(log, state)| state.fork.is_some() && !theirs.0.contains_key(*log));
+        let forked =
+            self.logs.iter().filter(|(log, state)| !is_partial && state.fork.is_some() && !theirs.0.contains_key(*log));
         for log in forked.map(|(log, _)| *log).collect::<Vec<_>>() {
             self.fork_exchange().compare_fork(now, peer, log, effects);
         }
         self.fetcher().retry_repairs_with(now, peer);
-        self.identity.confirm();
+        if !is_partial || theirs.0.contains_key(&self.own_log()) {
+            self.identity.confirm();
+        }
         self.fetch.invalidate_plan();
         Ok(())
     }
@@ -118,7 +132,9 @@ impl Replica {
     ///
     /// In an idle mesh of honest nodes all frontiers are equal, and nothing is sent.
     pub(crate) fn poll_frontiers(&mut self, now: Now, effects: &mut Vec<Effect>) {
-        let ours = self.logs.frontier().hash();
+        let frontier = self.logs.frontier();
+        let ours = frontier.hash();
+        self.gossip.adopt_equal_frontiers(&frontier, ours);
         let differs =
             |peer: &NodeKey| self.gossip.beacons().get(peer).is_some_and(|latest| latest.frontier_hash() != ours);
         let eligible = self.peers.greeted().filter(|(key, peer)| {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use vatra_model::LogId;
-use vatra_model::limits::LOGS_MAX;
+use vatra_model::limits::UNKNOWN_LOGS_MAX;
 use vatra_model::wire::Want;
 
 /// Number of consecutive timed-out or deferred requests for a log after which the peer's height is no longer credible.
@@ -15,6 +15,8 @@ pub(crate) struct ReportedHeights {
     heights: BTreeMap<LogId, u64>,
     /// Number of failed requests per log since the peer last delivered an entry of it.
     failures: BTreeMap<LogId, u8>,
+    /// Number of logs that this node knows, which raises the capacity.
+    known_logs: usize,
 }
 
 impl ReportedHeights {
@@ -27,14 +29,18 @@ impl ReportedHeights {
         self.heights.iter()
     }
 
+    pub(crate) fn set_known_logs(&mut self, count: usize) {
+        self.known_logs = count;
+    }
+
     /// Raises the reported height of `log`. Returns `false` if the log is new and the peer has already reported
-    /// `LOGS_MAX` logs.
+    /// `UNKNOWN_LOGS_MAX` more logs than this node knows.
     pub(crate) fn raise(&mut self, log: LogId, height: u64) -> bool {
         if let Some(known) = self.heights.get_mut(&log) {
             *known = (*known).max(height);
             return true;
         }
-        if self.heights.len() >= LOGS_MAX {
+        if self.heights.len() >= self.known_logs + UNKNOWN_LOGS_MAX {
             return false;
         }
         self.heights.insert(log, height);

@@ -160,6 +160,7 @@ impl Replica {
             known.clear_beacons();
         }
         if hello.frontier_hash == frontier.hash() {
+            state.heights.set_known_logs(frontier.0.len());
             for (log, head) in &frontier.0 {
                 state.heights.raise(*log, head.height);
             }

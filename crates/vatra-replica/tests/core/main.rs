@@ -10,6 +10,7 @@ mod exhaustion;
 mod fork_sync;
 mod forking;
 mod frontiers;
+mod many_logs;
 mod member_cuts;
 mod mesh;
 mod pair;
