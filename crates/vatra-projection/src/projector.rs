@@ -456,7 +456,7 @@ impl Projector {
             return Ok(());
         }
         for index in 0..header.change_count {
-            let at = (header.log, header.seq, index);
+            let at = (round.entries[entry_index].stored, header.seq, index);
             self.crash_marker.current_change = Some(at);
             if round.skipped.contains(&at) {
                 let decoded = round.entries[entry_index].clone();

@@ -12,6 +12,7 @@ use vatra_record::{QuarantineReason, RejectReason};
 use vatra_store::{ReadError, Snapshot};
 
 use crate::Result;
+use crate::entry_codec::unpack_header;
 use crate::origins::Origins;
 use crate::pending::ChangeLocation;
 
@@ -149,7 +150,7 @@ impl Quarantine {
         loop {
             let page = snapshot.index_with_prefix(PREFIX, after.as_deref(), vatra_store::PAGE_ROWS_MAX)?;
             for (key, value) in &page.rows {
-                state.load(key, value, origins);
+                state.load(key, value, snapshot, origins);
             }
             match page.last {
                 Some(last) if page.has_more => after = Some(last),
@@ -212,11 +213,13 @@ impl Quarantine {
 }
 
 impl QuarantineState {
-    fn load(&mut self, key: &[u8], value: &[u8], origins: &Origins) {
+    fn load(&mut self, key: &[u8], value: &[u8], snapshot: &Snapshot, origins: &Origins) {
         let Some((log, seq, index)) = parse(key) else { return };
         let Ok(row) = codec::decode::<Row>(value, "a quarantined change") else { return };
         let known = Reason::ALL.into_iter().find(|reason| reason.name() == row.reason);
-        let (Some(reason), Some(origin)) = (known, origins.get(&log)) else { return };
+        // A stray is stored under an ID of its own, so only its header names the log.
+        let of_stray = || origins.get(&unpack_header(&snapshot.entry(log, seq).ok()??).ok()?.0.log);
+        let (Some(reason), Some(origin)) = (known, origins.get(&log).or_else(of_stray)) else { return };
         if reason.is_bug() && row.version != VERSION {
             self.retries.push(ChangeLocation { log, seq, index });
             return;

@@ -14,6 +14,7 @@ mod hostile;
 mod notices;
 mod parts;
 mod retraction;
+mod strays;
 
 /// Panics if `change` contains the trigger text.
 pub(super) fn inject_panic(change: &Change) {
