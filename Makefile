@@ -48,7 +48,7 @@ SEEDS_COMPARED := 25
 # that tests enable, so that nothing is compiled twice.
 SIMULATOR := --locked --workspace $(FEATURES) --bin vatra-chaos --example mesh_scale
 
-.PHONY: book reference bench-forgetting help setup demo test chaos sim sim-builds sim-planted bench bench-peers watch-check fuzz check fix audit install dist image image-check clean lints docs policy deny-tool client-tools
+.PHONY: book reference bench-forgetting help setup demo test chaos sim sim-years sim-builds sim-planted bench bench-peers watch-check fuzz check fix audit install dist image image-check clean lints docs policy deny-tool client-tools
 
 help: ## Show this help.
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-11s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -124,6 +124,9 @@ sim: setup ## Run the simulator: regression seeds, the scenario library and SIM_
 	$(CARGO) build $(SIMULATOR)
 	@$(if $(SIM_SCENARIOS),$(OUT)/debug/vatra-chaos run --skip-unable --jobs $$(nproc) $(SIM_SCENARIOS))
 	@$(OUT)/debug/vatra-chaos sim seeds 0..$(SIM_SEEDS) --kept chaos-tests/seeds
+
+sim-years: setup ## Simulate three years of 13 members: audiences, rekeys, exercises and 1,000 isolated restarts.
+	SIM_YEARS_FULL=1 $(CARGO) test --locked --workspace $(FEATURES) --test sim years:: -- --nocapture
 
 bench-forgetting: setup ## Benchmark pruning: flash alert latency during pruning, disk usage, ten simulated years.
 	$(CARGO) build --release --locked -p vatra -p chaos-tests --bins --example forgetting_cost

@@ -160,7 +160,11 @@ pub(super) fn changes() -> Vec<Change> {
             vec![text("note", "seen"), set("acknowledged", Value::Bool(true))],
         ),
         edit(SectionId::Core, vec![ChangeId([1; 16]), ChangeId([2; 16])], vec![Op::Unknown { code: 99 }]),
-        Change::Open(LogOpen { certificate: certificate().encode(), incarnation: INCARNATION, previous: None }),
+        Change::Open(LogOpen {
+            certificate: certificate().encode(),
+            incarnation: INCARNATION,
+            predecessors: vec![(LogId([1; 16]), 3)],
+        }),
     ]
 }
 

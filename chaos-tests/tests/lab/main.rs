@@ -22,6 +22,7 @@ mod joining;
 mod labels;
 mod large_events;
 mod leak_sequences;
+mod lineage;
 mod many_audiences;
 mod markings;
 mod meshes;

@@ -19,3 +19,4 @@ mod sealing;
 mod thin;
 mod trust;
 mod verdicts;
+mod years;

@@ -20,7 +20,7 @@ use encode::{encode_announcement, encode_create, encode_edit, encode_open};
 use keys::KEY_TYPE;
 
 use crate::audience::Audience;
-use crate::ids::{ChangeId, EntryHash, Incarnation, LogId, MemberCode, RecordId, Seq, digest16};
+use crate::ids::{ChangeId, Incarnation, LogId, MemberCode, RecordId, digest16};
 use crate::limits::CHANGE_BYTES_MAX;
 use crate::schema::check;
 use crate::time::{Hlc, WALL_MS_MAX, WallMs};
@@ -203,15 +203,16 @@ pub enum Value {
     Text(String),
 }
 
-/// The change in entry 0 of a log, which identifies the origin and the preceding log.
+/// The change in entry 0 of a log, which identifies the origin and the preceding logs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogOpen {
     /// Encoded certificate of the origin.
     pub certificate: Vec<u8>,
     /// Incarnation of the origin's store that writes this log.
     pub incarnation: Incarnation,
-    /// Log of the origin's previous incarnation, if the origin knows it.
-    pub previous: Option<PreviousLog>,
+    /// Earlier logs of the origin's member, with the number of entries that the origin stored. Sorted, and at most
+    /// [`crate::limits::PREDECESSORS_MAX`].
+    pub predecessors: Vec<(LogId, u64)>,
 }
 
 /// The only change of an entry that announces a content key. The `vatra-seal` crate creates and opens it.
@@ -238,17 +239,6 @@ impl KeyAnnouncement {
         let mut d = Decoder::new(bytes);
         RawChange::read(&mut d).ok().filter(|_| d.position() == bytes.len())?.into_announcement()
     }
-}
-
-/// State of an origin's previous log at the time it opened a new one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct PreviousLog {
-    /// Identifier of the previous log.
-    pub log: LogId,
-    /// Number of entries of that log that the origin had stored.
-    pub height: Seq,
-    /// Hash of the last of those entries.
-    pub head: EntryHash,
 }
 
 /// Failure to decode a change. The entry is still stored and relayed, but the change has no effect.

@@ -32,6 +32,8 @@ pub const LINKS_MAX: usize = 64;
 pub const MEMBERS_MAX: usize = 64;
 /// Maximum number of logs that a node tracks per peer, in addition to the logs that it knows.
 pub const UNKNOWN_LOGS_MAX: usize = 4096;
+/// Maximum number of predecessors that entry 0 of a log names.
+pub const PREDECESSORS_MAX: usize = 64;
 /// Maximum number of strays (entries at or after the fork point) kept per log. The first to arrive are kept.
 pub const STRAYS_MAX: usize = 10_000;
 /// Maximum number of strays listed in one message.

@@ -331,13 +331,23 @@ impl NodeCore {
     pub(crate) fn stream_point(&self) -> Result<StreamPoint, ReadError> {
         let frontier = self.replica.frontier();
         let mut heights = BTreeMap::from_iter(frontier.0.iter().map(|(log, head)| (*log, head.height)));
-        for change in pending::all(&self.views().reader.snapshot()?)? {
+        let snapshot = self.views().reader.snapshot()?;
+        for change in pending::all(&snapshot)? {
             heights.entry(change.log).and_modify(|height| *height = change.seq.0.min(*height));
         }
         // While decryption is in progress, the stream may lack sealed events for any key.
         let is_complete = !self.projector.is_unsealing();
         let keys = self.projector.keys().public().filter(|_| is_complete).map(vatra_stream::KeyTag::of).collect();
-        Ok(StreamPoint { position: self.last_position(), heights, keys, carried: Vec::new() })
+        let lineage = Arc::new(vatra_projection::lineage::Lineage::load(self.views(), &snapshot, None));
+        Ok(StreamPoint { position: self.last_position(), heights, lineage, keys, carried: Vec::new() })
+    }
+
+    /// Returns the portable cursor of a subscriber that has consumed the whole stream, if it fits the size limit.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read.
+    pub fn portable_cursor(&self) -> Result<Option<String>, ReadError> {
+        Ok(self.stream_point()?.portable())
     }
 
     /// Returns whether the store accepts writes.

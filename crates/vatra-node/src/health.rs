@@ -10,6 +10,7 @@ mod audit;
 pub(crate) mod deletions;
 pub mod disk_wait;
 mod facts;
+mod limits;
 mod local;
 pub mod mesh_metrics;
 pub mod metrics;
@@ -23,6 +24,7 @@ mod stopped;
 pub(crate) use self::facts::{
     ApiCertificate, Facts, NodePaths, RevokedEntries, SharedKey, StoreFacts, TrafficCounters, free_space, old_copies,
 };
+pub(crate) use self::limits::LimitUsage;
 pub(crate) use self::quota::QuotaFacts;
 pub(crate) use self::roster::RosterContact;
 pub(crate) use self::sealing::SealingFacts;
@@ -47,6 +49,7 @@ pub(crate) fn diagnose(facts: &Facts) -> Diagnosis {
     deletions::check(&facts.store.deletions, facts.identity.2, &mut findings);
     peers::check(facts, &mut findings);
     quota::check(&facts.quota, facts.identity.2, &mut findings);
+    limits::check(&facts.limits, &mut findings);
     roster::check(facts, &mut findings);
     sealing::check(&facts.sealing, &mut findings);
     sinks::check(&facts.subscriptions, &mut findings);

@@ -61,6 +61,7 @@ mod error;
 pub mod expiry;
 pub mod incarnations;
 pub mod key_ring;
+pub mod lineage;
 pub mod listing;
 pub mod metrics;
 mod offline;

@@ -26,6 +26,8 @@ pub struct OriginInfo {
     /// The descriptor that identifies the log to peers.
     pub descriptor: LogDescriptor,
     pub(crate) keys: Arc<KeyRing>,
+    /// The logs that entry 0 names, once it has been read.
+    pub(crate) predecessors: std::sync::OnceLock<Arc<[(LogId, u64)]>>,
 }
 
 impl OriginInfo {
@@ -112,6 +114,7 @@ impl Origins {
                 member: certificate.member,
                 node: certificate.key,
                 descriptor: row.descriptor.clone(),
+                predecessors: std::sync::OnceLock::new(),
                 keys: self.keys.clone(),
             };
             added.insert(*log, Arc::new(info));

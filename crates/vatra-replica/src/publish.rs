@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use vatra_model::change::{LogOpen, PreviousLog};
+use vatra_model::change::LogOpen;
 use vatra_model::charter::MemberRole;
 use vatra_model::limits::{CHANGE_BYTES_MAX, ENTRY_BYTES_MAX, ENTRY_CHANGES_MAX};
 use vatra_model::{Change, Class, KeyRef, LogId, MonoMs, Seq};
 use vatra_seal::{ContentKey, PLAIN_BYTES_MAX, Readers};
 
 use crate::input::{Effect, Event, IncarnationReason, Now};
-use crate::log::{InsertOutcome, LogState};
+use crate::log::InsertOutcome;
 use crate::replica::Replica;
 use crate::writes::{EntrySource, Placement};
 
@@ -32,6 +32,8 @@ pub(crate) struct Outbox {
     waiting: Vec<PendingPublication>,
     /// The quota that `waiting` will use, in bytes. Stale while `waiting` is empty.
     charged_bytes: u64,
+    /// The logs that the next entry 0 names.
+    predecessors: Vec<(LogId, u64)>,
 }
 
 #[derive(Clone, Debug)]
@@ -220,21 +222,16 @@ impl Replica {
         let open = LogOpen {
             certificate: self.identity.certificate.encode(),
             incarnation: self.identity.incarnation(),
-            previous: self.previous_log(),
+            predecessors: std::mem::take(&mut self.writes.outbox.predecessors),
         };
         self.sign_entry(now, Class::Priority, None, vec![Change::Open(open).encode()]);
         true
     }
 
-    /// Returns a reference to this node's log from an earlier incarnation. The order of earlier incarnations is not
-    /// known here, so the longest log is chosen.
-    fn previous_log(&self) -> Option<PreviousLog> {
-        let me = self.identity.owner();
-        let is_earlier = |log: &LogId, state: &LogState| state.owner() == me && !self.is_own(log);
-        let earlier = self.logs.iter().filter(|(log, state)| is_earlier(log, state));
-        let (log, state) = earlier.max_by_key(|(log, state)| (state.accepted().height, **log))?;
-        let head = state.accepted();
-        Some(PreviousLog { log: *log, height: Seq(head.height), head: head.head })
+    /// Sets the logs that entry 0 names if the next flush opens this node's log. They must be sorted, and at most
+    /// [`vatra_model::limits::PREDECESSORS_MAX`].
+    pub fn set_predecessors(&mut self, predecessors: Vec<(LogId, u64)>) {
+        self.writes.outbox.predecessors = predecessors;
     }
 
     /// Returns whether this node writes `log` in its current incarnation.

@@ -35,7 +35,7 @@ pub const REPORT_BYTES_MAX: usize = 6 * 1024;
 /// Maximum length of the name of a claimant, node or subscription, in bytes.
 pub const NAME_BYTES_MAX: usize = 64;
 /// Maximum size of each of the two cursors in a [`StreamPosition`], in bytes.
-pub const CURSOR_BYTES_MAX: usize = 16 * 1024;
+pub const CURSOR_BYTES_MAX: usize = 4 * 1024;
 
 /// A time-limited assignment (lease) of an alert to one person or desk.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -19,8 +19,6 @@ pub const CURSOR_BYTES_MAX: usize = 16 * 1024;
 pub const CURSOR_PARTS_MAX: usize = 8;
 /// Prefix of a version 1 portable cursor.
 const PORTABLE_PREFIX: &str = "p1.";
-/// Size of one log's entry in a portable cursor, in bytes: the log ID followed by the little-endian height.
-const PORTABLE_LOG_BYTES: usize = LogId::LEN + 8;
 
 /// Identifier of a store's sequence of positions. A restored or cloned store gets a new ID, because its positions refer
 /// to different events.
@@ -78,7 +76,8 @@ impl KeyTag {
 /// The events that a subscriber has received from a node with certain sealing keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CursorPart {
-    /// The number of contiguous entries of each log that the part covers.
+    /// The number of contiguous entries of each log that the part covers. The event source adds the logs that these
+    /// imply.
     pub heights: BTreeMap<LogId, u64>,
     /// The sealing keys whose events the part covers, or `None` for all. It always covers unsealed events.
     pub keys: Option<BTreeSet<KeyTag>>,
@@ -86,10 +85,10 @@ pub struct CursorPart {
 
 impl fmt::Display for CursorPart {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut bytes = Vec::with_capacity(self.heights.len() * PORTABLE_LOG_BYTES);
+        let mut bytes = Vec::new();
         for (log, height) in &self.heights {
             bytes.extend_from_slice(&log.0);
-            bytes.extend_from_slice(&height.to_le_bytes());
+            write_height(&mut bytes, *height);
         }
         write!(f, "{PORTABLE_PREFIX}{}", BASE64_URL_SAFE_NO_PAD.encode(bytes))?;
         let Some(keys) = &self.keys else { return Ok(()) };
@@ -202,20 +201,32 @@ fn parse_part(text: &str) -> Option<CursorPart> {
     Some(CursorPart { heights: parse_portable(heights)?, keys: Some(keys) })
 }
 
+/// Appends `height` in unsigned LEB128.
+fn write_height(bytes: &mut Vec<u8>, mut height: u64) {
+    while height >= 0x80 {
+        bytes.push(height.to_le_bytes()[0] | 0x80);
+        height >>= 7;
+    }
+    bytes.push(height.to_le_bytes()[0]);
+}
+
 fn parse_portable(text: &str) -> Option<BTreeMap<LogId, u64>> {
     let bytes = BASE64_URL_SAFE_NO_PAD.decode(text).ok()?;
-    let (items, rest) = bytes.as_chunks::<PORTABLE_LOG_BYTES>();
-    let mut heights = BTreeMap::new();
-    for item in items {
-        let (log, height) = item.split_at(LogId::LEN);
-        let height = u64::from_le_bytes(height.try_into().ok()?);
-        // Require strictly ascending log IDs, so that each frontier has exactly one encoding.
-        if heights.last_key_value().is_some_and(|(last, _): (&LogId, _)| last.0.as_slice() >= log) {
+    let (mut heights, mut rest) = (BTreeMap::new(), &bytes[..]);
+    while !rest.is_empty() {
+        let (log, tail) = rest.split_first_chunk()?;
+        let digits;
+        (digits, rest) = tail.split_at(tail.iter().position(|byte| *byte < 0x80)? + 1);
+        let height = digits.iter().rev().fold(0, |height: u64, byte| height << 7 | u64::from(byte & 0x7f));
+        // Require the shortest form and strictly ascending log IDs, so that each frontier has exactly one encoding.
+        let mut shortest = Vec::new();
+        write_height(&mut shortest, height);
+        if shortest != digits || heights.last_key_value().is_some_and(|(last, _)| *last >= LogId(*log)) {
             return None;
         }
-        heights.insert(LogId::from_slice(log)?, height);
+        heights.insert(LogId(*log), height);
     }
-    rest.is_empty().then_some(heights)
+    Some(heights)
 }
 
 #[cfg(test)]

@@ -8,11 +8,10 @@ use minicbor::data::Type;
 use super::keys::*;
 use super::keys::{KEY_HEAD, KEY_WRAPS};
 use super::{
-    Change, ChangeError, Create, Edit, IdSource, KeyAnnouncement, LogOpen, Op, PreviousLog, RecordKind, SectionId,
-    Source, Value,
+    Change, ChangeError, Create, Edit, IdSource, KeyAnnouncement, LogOpen, Op, RecordKind, SectionId, Source, Value,
 };
 use crate::cbor;
-use crate::ids::{ChangeId, EntryHash, Incarnation, LogId, MemberCode, ParseIdError, RecordId, Seq};
+use crate::ids::{ChangeId, Incarnation, LogId, MemberCode, ParseIdError, RecordId};
 use crate::limits::{
     CHANGE_BYTES_MAX, CHANGE_DEPS_MAX, CHANGE_OPS_MAX, EXTERNAL_ID_BYTES_MAX, FIELD_NAME_BYTES_MAX, RECORD_WRITERS_MAX,
     SET_KEY_BYTES_MAX,
@@ -35,7 +34,7 @@ pub(super) struct RawChange {
     source: Source,
     certificate: Option<Vec<u8>>,
     incarnation: Option<Incarnation>,
-    previous: Option<PreviousLog>,
+    predecessors: Vec<(LogId, u64)>,
     wraps: Option<Vec<u8>>,
     head: Option<Vec<u8>>,
     has_unknown_kind: bool,
@@ -85,7 +84,7 @@ impl RawChange {
             KEY_WRAPS => self.wraps = Some(read_bytes(d, "wraps")?),
             KEY_HEAD => self.head = Some(read_bytes(d, "head")?),
             KEY_INCARNATION => self.incarnation = Some(Incarnation(cbor::unsigned(d, "incarnation")?)),
-            KEY_PREVIOUS => self.previous = Some(read_previous(d)?),
+            KEY_PREDECESSORS => self.predecessors = read_predecessors(d)?,
             _ => cbor::skip(d, "an unknown value")?,
         }
         Ok(())
@@ -118,7 +117,7 @@ impl RawChange {
             TYPE_OPEN => Ok(Change::Open(LogOpen {
                 certificate: self.certificate.ok_or(missing("certificate"))?,
                 incarnation: self.incarnation.ok_or(missing("incarnation"))?,
-                previous: self.previous,
+                predecessors: self.predecessors,
             })),
             kind => Ok(Change::Unknown { kind }),
         }
@@ -166,15 +165,15 @@ fn sorted<T: Ord>(items: Vec<T>, what: &'static str) -> Result<Vec<T>, ChangeErr
     if items.is_sorted_by(|a, b| a < b) { Ok(items) } else { Err(ChangeError::Unsorted { what }) }
 }
 
-fn read_previous(d: &mut Decoder<'_>) -> Result<PreviousLog, ChangeError> {
-    if cbor::array(d, "previous log", 3)? != 3 {
-        return Err(ChangeError::Malformed { what: "previous log" });
+fn read_predecessors(d: &mut Decoder<'_>) -> Result<Vec<(LogId, u64)>, ChangeError> {
+    let mut predecessors = Vec::new();
+    for _ in 0..cbor::array(d, "predecessors", crate::limits::PREDECESSORS_MAX)? {
+        if cbor::array(d, "predecessor", 2)? != 2 {
+            return Err(ChangeError::Malformed { what: "predecessor" });
+        }
+        predecessors.push((LogId(cbor::fixed(d, "predecessor log")?), cbor::unsigned(d, "predecessor height")?));
     }
-    Ok(PreviousLog {
-        log: LogId(cbor::fixed(d, "previous log")?),
-        height: Seq(cbor::unsigned(d, "previous height")?),
-        head: EntryHash(cbor::fixed(d, "previous head")?),
-    })
+    sorted(predecessors, "predecessors")
 }
 
 fn read_ops(d: &mut Decoder<'_>) -> Result<Vec<Op>, ChangeError> {

@@ -65,12 +65,14 @@ fn encode_token_name(e: &mut Writer<'_>, token_name: Option<&str>) -> EncodeResu
 }
 
 pub(super) fn encode_open(e: &mut Writer<'_>, open: &LogOpen) -> EncodeResult {
-    e.map(3 + u64::from(open.previous.is_some()))?.u64(KEY_TYPE)?.u64(TYPE_OPEN)?;
+    e.map(3 + u64::from(!open.predecessors.is_empty()))?.u64(KEY_TYPE)?.u64(TYPE_OPEN)?;
     e.u64(KEY_CERTIFICATE)?.bytes(&open.certificate)?;
     e.u64(KEY_INCARNATION)?.u64(open.incarnation.0)?;
-    if let Some(previous) = &open.previous {
-        e.u64(KEY_PREVIOUS)?.array(3)?.bytes(&previous.log.0)?;
-        e.u64(previous.height.0)?.bytes(&previous.head.0)?;
+    if !open.predecessors.is_empty() {
+        e.u64(KEY_PREDECESSORS)?.array(open.predecessors.len() as u64)?;
+        for (log, height) in &open.predecessors {
+            e.array(2)?.bytes(&log.0)?.u64(*height)?;
+        }
     }
     Ok(())
 }

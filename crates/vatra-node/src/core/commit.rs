@@ -3,6 +3,7 @@
 
 use vatra_model::wire::Message;
 use vatra_model::{EntryHash, LogId, Position, Seq};
+use vatra_projection::lineage::Lineage;
 use vatra_projection::projector::{Positions, ProjectedChunk};
 use vatra_projection::rows::IncarnationRow;
 use vatra_projection::strays::{headers, signed_header, stray_bytes};
@@ -26,6 +27,7 @@ impl NodeCore {
             // Never sign an entry that the fence does not cover. Entries from other nodes are still written.
             self.replica.reject_publications(&mut effects);
         }
+        self.name_predecessors();
         self.replica.flush(now, &mut effects);
         let (mut positions, mut follow_up) = (Positions::new(), Vec::new());
         for effect in effects {
@@ -54,6 +56,20 @@ impl NodeCore {
             self.handle_effect(effect, &positions);
         }
         self.finish_calls();
+    }
+
+    /// Selects the predecessors for entry 0, if the next flush opens this node's log.
+    fn name_predecessors(&mut self) {
+        let may_sign = self.replica.unsigned_count() > 0;
+        // Without predecessors the log is still valid, and the next one names them.
+        if may_sign
+            && self.replica.next_seq() == Seq(0)
+            && let Ok(snapshot) = self.views().reader.snapshot()
+        {
+            let heights = self.replica.frontier().0.into_iter().map(|(log, head)| (log, head.height)).collect();
+            let lineage = Lineage::load(self.views(), &snapshot, Some(self.me.member));
+            self.replica.set_predecessors(lineage.predecessors(self.me.member, self.me.key, &heights));
+        }
     }
 
     /// Reports the outcome of a commit to the replica.

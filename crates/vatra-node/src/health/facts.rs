@@ -72,6 +72,8 @@ pub(crate) struct Facts {
     /// State of the sealing keys. Collected only from a running node, because a stopped node's keys may be supplied by
     /// its service manager.
     pub sealing: SealingFacts,
+    /// The usage of fixed limits. Empty for a stopped node.
+    pub limits: Vec<super::LimitUsage>,
     /// The storage quota and its usage.
     pub quota: super::QuotaFacts,
     /// The site's named subscriptions. Empty for a stopped node.

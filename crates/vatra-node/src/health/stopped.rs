@@ -141,6 +141,7 @@ fn collect_facts(config: NodeConfig, stored: Option<StoppedStore>, exists: bool)
         },
         site_state_lost_at: None,
         defers_serials: false,
+        limits: Vec::new(),
         quota: Default::default(),
         sealing: SealingFacts::default(),
         subscriptions: Vec::new(),

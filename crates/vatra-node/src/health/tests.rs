@@ -100,6 +100,7 @@ fn healthy() -> Facts {
         contacts: Vec::new(),
         site_state_lost_at: None,
         defers_serials: false,
+        limits: Vec::new(),
         quota: Default::default(),
         sealing: SealingFacts::default(),
         subscriptions: Vec::new(),

@@ -153,6 +153,7 @@ impl NodeService {
             unapplied: Ok(Vec::new()),
             hlc_time: shared.state.borrow().hlc.wall(),
             contacts: Vec::new(),
+            limits: health::LimitUsage::collect(replica, trust.charter(), &shared.views),
             quota: health::QuotaFacts {
                 quota: trust.charter().current().quota,
                 origins: {

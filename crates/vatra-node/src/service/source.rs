@@ -186,6 +186,9 @@ impl EventSource for NodeEvents {
         to: Position,
     ) -> Result<Vec<(Position, Position)>, ReadError> {
         let snapshot = self.views.reader.snapshot()?;
+        let lineage = vatra_projection::lineage::Lineage::load(&self.views, &snapshot, None);
+        let expand = |part: &CursorPart| CursorPart { heights: lineage.expand(&part.heights), keys: part.keys.clone() };
+        let frontier = Vec::from_iter(frontier.iter().map(expand));
         let mut missed = MissedRanges::default();
         let mut at = Position(0);
         while at < to {

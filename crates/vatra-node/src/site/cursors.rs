@@ -6,17 +6,23 @@
 //! acknowledgement that reaches that position.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use vatra_model::{LogId, Position};
+use vatra_projection::lineage::Lineage;
 use vatra_site::{CURSOR_BYTES_MAX, SUBSCRIPTIONS_MAX};
 use vatra_stream::{CURSOR_PARTS_MAX, CursorPart, KeyTag, ResumePoint};
 
+/// Number of logs that a portable cursor can list, if they have fewer than 16,384 entries on average.
+pub(crate) const CURSOR_LOGS_MAX: usize = 160;
+
 /// A stream position and the log heights that this node had when its stream ended there.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct StreamPoint {
     pub(crate) position: Position,
     pub(crate) heights: BTreeMap<LogId, u64>,
+    /// The lineage by which the heights are compressed.
+    pub(crate) lineage: Arc<Lineage>,
     /// The sealing keys for which the stream has all events of those entries.
     pub(crate) keys: BTreeSet<KeyTag>,
     /// The subscription's progress for other sealing keys, which this node cannot advance.
@@ -35,14 +41,17 @@ impl StreamPoint {
         self.carried = parts.into_iter().filter_map(remainder).take(CURSOR_PARTS_MAX - 1).collect();
     }
 
-    /// Encodes the point as a portable cursor. Returns `None` if there are too many logs to fit.
+    /// Encodes the point as a portable cursor.
     ///
-    /// Carried parts that do not fit are omitted, so their events may be repeated.
+    /// Carried parts and logs that do not fit are omitted, so their events may be repeated.
     pub(crate) fn portable(&self) -> Option<String> {
-        let own = CursorPart { heights: self.heights.clone(), keys: Some(self.keys.clone()) };
-        let parts = [&[own], &self.carried[..]].concat();
-        let mut texts = (1..=parts.len()).rev().map(|count| ResumePoint::Portable(parts[..count].to_vec()).to_string());
-        texts.find(|text| text.len() <= CURSOR_BYTES_MAX)
+        (0..=CURSOR_LOGS_MAX).rev().step_by(16).find_map(|logs_max| {
+            let heights = self.lineage.compress(&self.heights, logs_max);
+            let parts = [&[CursorPart { heights, keys: Some(self.keys.clone()) }], &self.carried[..]].concat();
+            let mut texts =
+                (1..=parts.len()).rev().map(|count| ResumePoint::Portable(parts[..count].to_vec()).to_string());
+            texts.find(|text| text.len() <= CURSOR_BYTES_MAX)
+        })
     }
 }
 
@@ -74,6 +83,25 @@ impl PortableCursors {
 mod tests {
     use super::*;
 
+    /// Returns a point at `heights`, in logs that have no predecessors.
+    fn point_at(heights: BTreeMap<LogId, u64>) -> StreamPoint {
+        let (mut lineage, member) = (Lineage::default(), "UA".parse().expect("valid member code"));
+        for log in heights.keys() {
+            lineage.insert(*log, member, vatra_model::NodeKey([1; 32]), Some(Vec::new().into()));
+        }
+        StreamPoint { heights, lineage: Arc::new(lineage), ..StreamPoint::default() }
+    }
+
+    #[test]
+    fn logs_that_do_not_fit_are_omitted() {
+        for (height, expected) in [(10_000, CURSOR_LOGS_MAX), (u64::MAX - 1, 112)] {
+            let heights = (0..1_000_u128).map(|number| (LogId(number.to_be_bytes()), height)).collect();
+            let text = point_at(heights).portable().expect("a cursor always fits");
+            let Ok(ResumePoint::Portable(parts)) = text.parse() else { panic!("invalid cursor {text}") };
+            assert_eq!((text.len() <= 4_096, parts[0].heights.len()), (true, expected));
+        }
+    }
+
     #[test]
     fn progress_for_missing_sealing_keys_is_carried_over() {
         let tags = |keys: &[u8]| BTreeSet::from_iter(keys.iter().map(|key| KeyTag::of(&[*key; 32])));
@@ -88,8 +116,7 @@ mod tests {
             (7, &[], vec![part(7, &[]), part(5, &[2]), part(3, &[1])]),
             (9, &[1, 2], vec![part(9, &[1, 2])]),
         ] {
-            let mut point =
-                StreamPoint { heights: part(height, keys).heights, keys: tags(keys), ..StreamPoint::default() };
+            let mut point = StreamPoint { keys: tags(keys), ..point_at(part(height, keys).heights) };
             point.carry_over(cursor.as_deref());
             cursor = point.portable();
             assert_eq!(cursor, Some(ResumePoint::Portable(expected).to_string()));
@@ -101,8 +128,7 @@ mod tests {
         let cursors = PortableCursors::default();
         let point = |position: u64, height: u64| StreamPoint {
             position: Position(position),
-            heights: BTreeMap::from([(LogId([1; 16]), height)]),
-            ..StreamPoint::default()
+            ..point_at(BTreeMap::from([(LogId([1; 16]), height)]))
         };
         let portable = |height| point(0, height).portable();
         assert_eq!(

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use vatra_model::limits::{LINKS_MAX, MEMBERS_MAX, UNKNOWN_LOGS_MAX};
 use vatra_model::wire::{
-    BEACON_ADDRESSES_MAX, Beacon, MESSAGE_LOGS_MAX, PULSE_AHEAD_MAX, PULSE_HEIGHTS_MAX, Pulse, SignedBeacon, SignedPulse,
+    BEACON_ADDRESSES_MAX, Beacon, MESSAGE_LOGS_MAX, PULSE_AHEAD_MAX, PULSE_HEIGHTS_MAX, Pulse, SignedBeacon,
+    SignedPulse,
 };
 use vatra_model::{Frontier, LogId, MemberCode, MonoMs, NodeKey};
 

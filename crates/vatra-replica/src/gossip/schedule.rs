@@ -10,7 +10,9 @@ use core::net::SocketAddr;
 use std::collections::BTreeMap;
 
 use vatra_model::limits::LINKS_MAX;
-use vatra_model::wire::{BEACON_ADDRESSES_MAX, Beacon, Neighbour, PULSE_AHEAD_MAX, PULSE_HEIGHTS_MAX, Pulse, SignedBeacon, SignedPulse};
+use vatra_model::wire::{
+    BEACON_ADDRESSES_MAX, Beacon, Neighbour, PULSE_AHEAD_MAX, PULSE_HEIGHTS_MAX, Pulse, SignedBeacon, SignedPulse,
+};
 use vatra_model::{Frontier, LogId, MonoMs, NodeKey};
 
 use super::{Cost, Gossip, Gossiper};
@@ -238,8 +240,7 @@ impl Gossiper<'_> {
         let start = schedule.window_start.unwrap_or(LogId([0; 16]));
         let mut rotation = frontier.0.range(start..).map(height).chain(all());
         listed.extend(rotation.by_ref().take(window));
-        listed
-            .extend(frontier.0.get_key_value(&self.identity.own_log()).map(height));
+        listed.extend(frontier.0.get_key_value(&self.identity.own_log()).map(height));
         if is_refresh {
             (schedule.last_refresh, schedule.window_start) = (now.mono, rotation.next().map(|(log, _)| log));
             schedule.advertised_heights = all().collect();

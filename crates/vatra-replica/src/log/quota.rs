@@ -95,7 +95,10 @@ impl std::error::Error for QuotaExceeded {}
 pub(super) fn is_reserved(entry: &CheckedEntry) -> bool {
     let header = entry.header();
     let is_statement = |slot: &vatra_model::entry::Slot| slot.bytes().and_then(Statement::decode).is_some();
-    header.class == Class::Flash || header.seq.0 == 0 || header.is_announcement() || entry.entry().changes.iter().all(is_statement)
+    header.class == Class::Flash
+        || header.seq.0 == 0
+        || header.is_announcement()
+        || entry.entry().changes.iter().all(is_statement)
 }
 
 fn signed(bytes: u64) -> i64 {

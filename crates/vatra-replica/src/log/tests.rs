@@ -4,9 +4,7 @@ use proptest::prelude::*;
 use vatra_model::certificate::NodeCertificate;
 use vatra_model::charter::MemberRole;
 use vatra_model::limits::{AHEAD_ENTRIES_MAX, AHEAD_FREE_MAX, MEMBER_AHEAD_MAX};
-use vatra_model::{
-    CheckedEntry, Class, Entry, EntryDraft, Hlc, Incarnation, Public, Realm, Secret, WallMs,
-};
+use vatra_model::{CheckedEntry, Class, Entry, EntryDraft, Hlc, Incarnation, Public, Realm, Secret, WallMs};
 
 use super::*;
 use crate::input::Reject;
