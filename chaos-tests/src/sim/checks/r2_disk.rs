@@ -21,7 +21,7 @@ use crate::sim::world::World;
 pub fn by_origin(core: &NodeCore) -> BTreeMap<(MemberCode, NodeKey), u64> {
     let (views, mut packer, mut origins) = (core.views(), Packer::new(), BTreeMap::new());
     let (snapshot, limits) = (views.reader.snapshot().expect("readable"), PageLimits::rows(PAGE_ROWS_MAX));
-    for log in core.replica().known_logs() {
+    for (log, _) in snapshot.log_rows().expect("readable").rows {
         let end = views.origins.end_of(&log).map_or(u64::MAX, |end| end.height());
         let Some(origin) = views.origins.get(&log).filter(|_| end > 0) else { continue };
         let mut bytes = core.replica().trust().charter().current().quota.log_bytes();

@@ -295,15 +295,30 @@ impl CharterEpoch {
             _ => return Err(CharterError::Malformed { what: "epoch" }),
         };
         // An absent item is null if a later item follows.
-        let is_present = |d: &mut Decoder<'_>, item| items >= item && !(items > item && d.probe().null().is_ok() && d.null().is_ok());
+        let is_present = |d: &mut Decoder<'_>, item| {
+            items >= item && !(items > item && d.probe().null().is_ok() && d.null().is_ok())
+        };
         let retention = is_present(&mut d, 7).then(|| decode_retention(&mut d)).transpose()?;
-        let grace_seconds = is_present(&mut d, 8).then(|| d.u32()).transpose().map_err(|_| CharterError::Malformed { what: "grace period" })?;
+        let grace_seconds = is_present(&mut d, 8)
+            .then(|| d.u32())
+            .transpose()
+            .map_err(|_| CharterError::Malformed { what: "grace period" })?;
         let quota = (items == 9).then(|| decode_quota(&mut d)).transpose()?.unwrap_or_default();
         if d.position() != bytes.len() {
             return Err(CharterError::Malformed { what: "trailing bytes" });
         }
-        let epoch =
-            CharterEpoch { epoch, previous, federation, members, revocations, cuts, groups, retention, grace_seconds, quota };
+        let epoch = CharterEpoch {
+            epoch,
+            previous,
+            federation,
+            members,
+            revocations,
+            cuts,
+            groups,
+            retention,
+            grace_seconds,
+            quota,
+        };
         epoch.check()?;
         Ok(epoch)
     }

@@ -133,8 +133,10 @@ impl Logs {
         if owner != me {
             self.usage.check_log(owner)?;
         }
-        let stored = self.usage.stored.get(&checked.id).copied().unwrap_or(0);
-        self.usage.add(owner, signed(self.usage.quota.log_bytes() + stored));
+        if !self.dormant.contains_key(&checked.id) {
+            let stored = self.usage.stored.get(&checked.id).copied().unwrap_or(0);
+            self.usage.add(owner, signed(self.usage.quota.log_bytes() + stored));
+        }
         self.touched.insert(checked.id);
         self.logs.insert(checked.id, LogState::new(checked, Head::EMPTY, true, &self.removals));
         Ok(())
@@ -186,6 +188,7 @@ impl Replica {
     /// [`vatra_model::Entry::charged_bytes`].
     pub fn set_stored_bytes(&mut self, stored: BTreeMap<LogId, u64>) {
         self.logs.usage.stored = stored;
+        self.logs.usage.stored.retain(|_, bytes| *bytes > 0);
         self.recount_usage();
     }
 
@@ -197,7 +200,8 @@ impl Replica {
         if *stored == 0 {
             self.logs.usage.stored.remove(&log);
         }
-        let Some(owner) = self.logs.get(&log).filter(|state| !state.is_void()).map(LogState::owner) else { return };
+        let state = self.logs.get(&log).or_else(|| self.logs.dormant.get(&log));
+        let Some(owner) = state.filter(|state| !state.is_void()).map(LogState::owner) else { return };
         self.logs.usage.add(owner, bytes);
         if bytes < 0 {
             self.resume_blocked(|member| member == owner.0);
@@ -206,10 +210,13 @@ impl Replica {
 
     /// Recomputes the totals, after the charter or the set of logs has changed.
     pub(crate) fn recount_usage(&mut self) {
-        let Logs { logs, usage, .. } = &mut self.logs;
+        let Logs { logs, dormant, usage, .. } = &mut self.logs;
         usage.quota = self.trust.charter().current().quota;
         (usage.nodes, usage.members) = Default::default();
-        for (log, state) in logs.iter().filter(|(_, state)| !state.is_void()) {
+        // A fully pruned log counts until its bytes are deleted.
+        let is_kept = |(log, _): &(&LogId, &LogState)| !logs.contains_key(log) && usage.stored.contains_key(log);
+        let kept = Vec::from_iter(dormant.iter().filter(is_kept));
+        for (log, state) in logs.iter().chain(kept).filter(|(_, state)| !state.is_void()) {
             let entries: u64 = [&usage.stored, &usage.staged].iter().filter_map(|bytes| bytes.get(log)).sum();
             usage.add(state.owner(), signed(entries + usage.quota.log_bytes()));
         }

@@ -29,7 +29,8 @@ pub(crate) fn changes(
         cuts,
         groups,
         retention,
-        grace_seconds, quota,
+        grace_seconds,
+        quota,
     } = after;
     let mut changes = Vec::new();
     if let Some(before) = before.filter(|before| before.federation != *federation) {
