@@ -3,7 +3,7 @@
 use sha2::{Digest, Sha256};
 use vatra_bundle::{BundleId, BundleWriter, ImportCounts, Manifest, Receipt};
 use vatra_model::certificate::{NodeCertificate, SignedCertificate};
-use vatra_model::change::{Change, Create, Edit, IdSource, LogOpen, Op, RecordKind, Source, Value, record_id};
+use vatra_model::change::{Change, Create, Edit, IdSource, LogOpen, Op, RecordKind, Seen, Source, Value, record_id};
 use vatra_model::charter::{Charter, CharterEpoch, CharterMember, MemberRole, Revocation, SignedEpoch};
 use vatra_model::pack::Packer;
 use vatra_model::wire::{
@@ -139,7 +139,15 @@ pub(super) fn first_change() -> Change {
 
 pub(super) fn changes() -> Vec<Change> {
     let edit = |section, deps, ops| {
-        Change::Edit(Edit { record: record(), section, deps, ops, source: Source::Person, audience: None })
+        Change::Edit(Edit {
+            record: record(),
+            section,
+            deps,
+            ops,
+            source: Source::Person,
+            seen: Seen::default(),
+            audience: None,
+        })
     };
     let contact = Create {
         kind: RecordKind::Contact,

@@ -242,7 +242,7 @@ fn change(bytes: &[u8]) {
     let record = record_of(std::slice::from_ref(&change));
     let loaded = Record::load(&record.save()).expect("a saved record must load");
     assert_eq!(loaded.view(), record.view());
-    assert_eq!(loaded.derived_hashes(), record.derived_hashes());
+    assert_eq!(loaded.applied_changes(), record.applied_changes());
 }
 
 /// Builds the seed alert and applies `changes` to it.
@@ -261,7 +261,7 @@ fn record_of(changes: &[Change]) -> Record {
             assert_eq!(record.apply(authored), ApplyOutcome::Duplicate, "a repeated change must be a duplicate");
         }
     }
-    let _ = (record.view(), record.history(), record.deps_for_edit(SectionId::Core));
+    let _ = (record.view(), record.members_near_limit(), record.deps_for_edit(SectionId::Core));
     record
 }
 
@@ -324,7 +324,7 @@ fn bundle(bytes: &[u8]) {
 
 fn saved(bytes: &[u8]) {
     let Ok(mut record) = Record::load(bytes) else { return };
-    let _ = (record.view(), record.history(), record.missing());
+    let _ = (record.view(), record.members_near_limit(), record.missing());
     let change = &seeds::changes()[3];
     let (author, origin) = (seeds::member(), seeds::node().node_key());
     record.apply(AuthoredChange { id: ChangeId([0xaa; 16]), author, origin, hlc: Hlc(9), change });

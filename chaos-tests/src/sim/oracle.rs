@@ -4,7 +4,7 @@
 //! node's projector.
 
 use std::borrow::Cow;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use vatra_model::schema::enums::AlertStatus;
@@ -133,7 +133,7 @@ impl ViewOracle {
         let mut unauthorised = Vec::new();
         for (id, record) in self.edited() {
             let Some(View::Alert(alert)) = record.view() else { continue };
-            for change in record.derived_hashes().keys() {
+            for change in &record.applied_changes() {
                 let Some((author, section)) = self.authors.get(change) else { continue };
                 let is_authorised = match section {
                     SectionId::Core => alert.writers.contains(author),
@@ -155,7 +155,7 @@ impl ViewOracle {
             .filter(|state| state.view().is_some_and(|view| view.kind() != vatra_model::RecordKind::Part));
         visible.flat_map(|state| match state {
             RecordState::Unedited(create) => vec![create.id],
-            RecordState::Edited(edited) => edited.derived_hashes().into_keys().collect(),
+            RecordState::Edited(edited) => edited.applied_changes().into_iter().collect(),
         })
     }
 
@@ -196,7 +196,7 @@ impl ViewOracle {
         match self.records.get(record) {
             None => false,
             Some(RecordState::Unedited(create)) => create.id == *change,
-            Some(RecordState::Edited(edited)) => edited.derived_hashes().contains_key(change),
+            Some(RecordState::Edited(edited)) => edited.applied_changes().contains(change),
         }
     }
 
@@ -223,10 +223,9 @@ impl ViewOracle {
     /// Returns the edits that are applied although one of their dependencies is not.
     #[must_use]
     pub fn premature(&self) -> Vec<ChangeId> {
-        let effective = |record: &Record| -> BTreeSet<ChangeId> { record.derived_hashes().into_keys().collect() };
         let mut premature = Vec::new();
         for (_, record) in self.edited() {
-            let effective = effective(record);
+            let effective = record.applied_changes();
             let early =
                 |id: &&ChangeId| self.deps.get(*id).is_some_and(|deps| !deps.iter().all(|d| effective.contains(d)));
             premature.extend(effective.iter().filter(early).copied());

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use chaos_tests::lab::usage;
 use sha2::{Digest, Sha256};
-use vatra_model::change::{Change, Op, Source, Value};
+use vatra_model::change::{Change, Op, Seen, Source, Value};
 use vatra_model::limits::FRAME_INFLATED_BYTES_MAX;
 use vatra_model::pack::Packer;
 use vatra_model::wire::Message;
@@ -88,8 +88,7 @@ fn automerge_is_used_in_one_file_and_parses_once() {
         })
         .filter(|(_, count)| *count > 0)
         .collect();
-    // The second call applies a change that the preceding line made on a fork of the same document.
-    assert_eq!(calls, [("load_unverified_heads(", 1), ("apply_changes(", 1)]);
+    assert_eq!(calls, [("load_unverified_heads(", 1)]);
     assert!(
         !document.contains("fn from") || document.matches("fn from(").count() == 1,
         "only the error type may have a `From` conversion"
@@ -174,6 +173,7 @@ fn automerge_chunks_are_rejected_or_treated_as_text() {
         let op = Op::Set { field: "title".into(), value: Value::Text(text.clone()) };
         let edit = vatra_model::change::Edit {
             source: Source::Person,
+            seen: Seen::default(),
             audience: None,
             record: vatra_model::RecordId([1; 16]),
             section: vatra_model::SectionId::Core,

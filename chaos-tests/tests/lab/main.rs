@@ -7,6 +7,7 @@ mod chaos;
 mod charter_review;
 mod clients;
 mod clocks;
+mod concurrent_edits;
 mod cuts;
 mod deletion;
 mod erasure;

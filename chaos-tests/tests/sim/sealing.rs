@@ -7,7 +7,7 @@ use chaos_tests::sim::checks::s9_sealed;
 use chaos_tests::sim::disk::Keep;
 use chaos_tests::sim::rng::SimRng;
 use chaos_tests::sim::world::{Setup, Topology, World, seeds};
-use vatra_model::change::{KeyAnnouncement, Source};
+use vatra_model::change::{KeyAnnouncement, Seen, Source};
 use vatra_model::draft::{AlertDraft, AlertPatch, ResponseDraft};
 use vatra_model::pack::Packer;
 use vatra_model::schema::enums::{AlertKind, Sector, Severity, Tlp};
@@ -272,8 +272,15 @@ fn all_readers_quarantine_invalid_sealed_changes_identically() {
     let alert = |number| Change::Create(create(&world, &[1, 0, 2], number));
     let ops = vec![Op::Set { field: "note".into(), value: Value::Text("from outside".into()) }];
     let section = SectionId::Response(world.nodes[1].site.member);
-    let intrusion =
-        Change::Edit(Edit { record, section, deps: Vec::new(), ops, source: Source::Person, audience: None });
+    let intrusion = Change::Edit(Edit {
+        record,
+        section,
+        deps: Vec::new(),
+        ops,
+        source: Source::Person,
+        seen: Seen::default(),
+        audience: None,
+    });
     let KeyAnnouncement { wraps, head } = odd.announcement();
     let one_wrap_more = KeyAnnouncement { wraps: [wraps, vec![7; 80]].concat(), head };
     let acts = [

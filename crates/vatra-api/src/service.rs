@@ -317,6 +317,9 @@ pub struct Receipt {
     /// usable sealing key.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub without_key: Vec<MemberCode>,
+    /// Percentage of the record's size or history limit that this member has used. Present from 80.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub limit_used_percent: Option<u8>,
 }
 
 /// The way in which an alert is closed.

@@ -20,7 +20,7 @@ use encode::{encode_announcement, encode_create, encode_edit, encode_open};
 use keys::KEY_TYPE;
 
 use crate::audience::Audience;
-use crate::ids::{ChangeId, Incarnation, LogId, MemberCode, RecordId, digest16};
+use crate::ids::{ChangeId, Incarnation, LogId, MemberCode, NodeKey, RecordId, digest16};
 use crate::limits::CHANGE_BYTES_MAX;
 use crate::schema::check;
 use crate::time::{Hlc, WALL_MS_MAX, WallMs};
@@ -160,15 +160,41 @@ pub struct Edit {
     pub record: RecordId,
     /// Section to edit.
     pub section: SectionId,
-    /// Causal dependencies: the changes of the section that the author's view was based on, sorted and without
-    /// duplicates.
+    /// Causal dependencies: the latest changes that the author's own member had made to the section, sorted and
+    /// without duplicates. The edit waits for them.
     pub deps: Vec<ChangeId>,
+    /// The changes of other members that the author had seen. The edit does not wait for them.
+    pub seen: Seen,
     /// Operations, applied in order.
     pub ops: Vec<Op>,
     /// What caused the change.
     pub source: Source,
     /// Audience of the containing entry, as in [`Create`].
     pub audience: Option<Audience>,
+}
+
+/// The version vector of an edit to a section with several writers (ADR 0073).
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Seen {
+    /// Number that, together with the signing key, determines the edit's own [`ActorId`]. It is 0 for a create.
+    pub series: u64,
+    /// The greatest depth seen of each actor, sorted by actor. Entries that an ancestor already lists are omitted.
+    ///
+    /// The depth of a change is the length of its longest chain of dependencies.
+    pub actors: Vec<(ActorId, u32)>,
+}
+
+/// Identifier of a series of changes that one node made to a section.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ActorId(pub u64);
+
+impl ActorId {
+    /// Derives the actor of the changes that `node` signs with this [`Seen::series`].
+    #[must_use]
+    pub fn derive(node: &NodeKey, series: u64) -> ActorId {
+        let hash = digest16("vatra actor v1", &[&node.0, &series.to_le_bytes()]);
+        ActorId(u64::from_le_bytes(std::array::from_fn(|index| hash[index])))
+    }
 }
 
 /// One operation of a create or edit. It targets a single key in a flat namespace.
@@ -412,8 +438,15 @@ mod tests {
     fn token_name_is_optional_and_does_not_affect_decoding() {
         let ops = vec![Op::Add { set: "sectors".into(), key: "energy".into(), value: Value::Bool(true) }];
         let (record, deps) = (RecordId([1; 16]), vec![ChangeId([2; 16])]);
-        let change =
-            Change::Edit(Edit { record, section: SectionId::Core, deps, ops, source: Source::Person, audience: None });
+        let change = Change::Edit(Edit {
+            record,
+            section: SectionId::Core,
+            deps,
+            ops,
+            source: Source::Person,
+            seen: Seen::default(),
+            audience: None,
+        });
         for (written, read) in [(None, None), (Some("night desk"), Some("night desk")), (Some("two\nlines"), None)] {
             let bytes = change.encode_attributed(written);
             assert_eq!((Change::decode(&bytes).as_ref(), Change::token_name(&bytes)), (Ok(&change), read));

@@ -14,6 +14,8 @@ pub const FRAME_INFLATED_BYTES_MAX: usize = 4 * 1024 * 1024;
 pub const CHANGE_OPS_MAX: usize = 256;
 /// Maximum number of causal dependencies of one edit.
 pub const CHANGE_DEPS_MAX: usize = 16;
+/// Maximum number of version vector entries in one edit.
+pub const CHANGE_SEEN_MAX: usize = 256;
 /// Maximum number of writers of one record.
 pub const RECORD_WRITERS_MAX: usize = 16;
 /// Maximum length of a field or set name.
@@ -22,10 +24,12 @@ pub const FIELD_NAME_BYTES_MAX: usize = 64;
 pub const SET_KEY_BYTES_MAX: usize = 2048;
 /// Maximum length of a record's external id, such as a STIX id.
 pub const EXTERNAL_ID_BYTES_MAX: usize = 512;
-/// Maximum number of changes in one section of a record.
-pub const SECTION_CHANGES_MAX: usize = 4096;
-/// Size limit of one section of a record, measured over a change's causal history. Small changes are exempt.
-pub const SECTION_BYTES_MAX: usize = 512 * 1024;
+/// Maximum length of one member's history in a section. Each change, written key and version vector entry counts once.
+pub const SECTION_HISTORY_MAX: usize = 131_072;
+/// Maximum size of one member's current content in a section. Values that it has replaced or removed do not count.
+pub const SECTION_BYTES_MAX: usize = 2 * 1024 * 1024;
+/// Use of a section limit, in percent, from which writers are warned.
+pub const SECTION_WARNING_PERCENT: usize = 80;
 /// Maximum number of links per node.
 pub const LINKS_MAX: usize = 64;
 /// Maximum number of members in a federation.

@@ -50,8 +50,10 @@ pub struct PartRef {
     pub number: u16,
     /// Record id of the part.
     pub id: RecordId,
-    /// Number of indicators in the part.
+    /// Number of indicators that the core lists for the part.
     pub indicators: u32,
+    /// Whether the part no longer belongs to the alert.
+    pub is_retired: bool,
 }
 
 /// Derives the record id of a part. A part has the same writers as its alert, so no other member can create or edit it.

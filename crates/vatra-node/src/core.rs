@@ -12,6 +12,7 @@ mod calls;
 mod commit;
 mod deletion;
 mod disk;
+mod edits;
 mod erasure;
 mod imports;
 mod indicators;

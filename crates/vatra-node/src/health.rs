@@ -16,6 +16,7 @@ pub mod mesh_metrics;
 pub mod metrics;
 mod peers;
 mod quota;
+mod records;
 mod roster;
 mod sealing;
 mod sinks;
@@ -50,6 +51,7 @@ pub(crate) fn diagnose(facts: &Facts) -> Diagnosis {
     peers::check(facts, &mut findings);
     quota::check(&facts.quota, facts.identity.2, &mut findings);
     limits::check(&facts.limits, &mut findings);
+    records::check(facts, &mut findings);
     roster::check(facts, &mut findings);
     sealing::check(&facts.sealing, &mut findings);
     sinks::check(&facts.subscriptions, &mut findings);

@@ -529,6 +529,7 @@ fn api_receipt(receipt: local::Receipt) -> Receipt {
         changed: receipt.changed,
         kept: receipt.kept_fields,
         without_key: receipt.without_key,
+        limit_used_percent: receipt.limit_used_percent,
     }
 }
 

@@ -64,6 +64,7 @@ pub mod key_ring;
 pub mod lineage;
 pub mod listing;
 pub mod metrics;
+pub mod near_limit;
 mod offline;
 pub mod origins;
 pub mod pending;

@@ -333,6 +333,7 @@ impl Projector {
         }
         self.crash_marker.current_change = None;
         self.emit_part_notices(&mut round)?;
+        self.recount_events(&mut round)?;
         self.crash_marker.begin_group(round.entries.len());
         self.finish(round)
     }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use vatra_model::certificate::{NodeCertificate, SignedCertificate};
-use vatra_model::change::{Create, Edit, IdSource, RecordKind, Source};
+use vatra_model::change::{Create, Edit, IdSource, RecordKind, Seen, Source};
 use vatra_model::charter::{Charter, CharterEpoch, CharterMember, MemberRole, Revocation, SignedEpoch};
 use vatra_model::view::{AlertView, View};
 use vatra_model::wire::LogDescriptor;
@@ -262,7 +262,15 @@ pub fn create(number: u32) -> Create {
 }
 
 pub fn edit(record: RecordId, section: SectionId, deps: Vec<ChangeId>, op: Op) -> Change {
-    Change::Edit(Edit { record, section, deps, ops: vec![op], source: Source::Person, audience: None })
+    Change::Edit(Edit {
+        record,
+        section,
+        deps,
+        ops: vec![op],
+        source: Source::Person,
+        seen: Seen::default(),
+        audience: None,
+    })
 }
 
 pub fn response_edit(record: RecordId, note: &str) -> Change {

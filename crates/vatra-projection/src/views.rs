@@ -15,7 +15,7 @@ use vatra_model::fork::stray_log;
 use vatra_model::limits::STRAYS_MAX;
 use vatra_model::pack::Packer;
 use vatra_model::part::PartRef;
-use vatra_model::view::{AlertView, Summary, View};
+use vatra_model::view::{AlertView, PartView, Summary, View};
 use vatra_model::{Change, ChangeId, Entry, EntryHash, LogId, Position, RecordId, RecordKind, Seq, WallMs};
 use vatra_record::{AuthoredChange, Record};
 use vatra_seal::{ContentKey, OpenError};
@@ -32,7 +32,7 @@ use crate::{ProjectionError, Result};
 pub use documents::{AppliedRetraction, DocumentRow, RETRACT_PREFIX};
 use items::ItemCache;
 pub use items::{ListItem, ResponseStatus, SourceEntry, received_at, response_statuses};
-pub use source_states::{SOURCE_STATES, source_state};
+pub use source_states::SOURCE_STATES;
 
 /// Capacity of the decoded-entry cache. Adjacent stream rows usually refer to the same entry.
 const ENTRY_CACHE_CAPACITY: usize = 8;
@@ -170,14 +170,21 @@ impl Views {
         Ok(parts)
     }
 
+    /// Returns the views of the parts of `alert` that are stored on this node.
+    pub fn part_views(&self, snapshot: &Snapshot, alert: &AlertView) -> Result<Vec<PartView>> {
+        read_parts(alert, |part| self.view(snapshot, part))
+    }
+
     /// Returns whether a record that had an event is still visible. A revocation may have retracted it.
     pub fn is_visible(&self, snapshot: &Snapshot, record: RecordId) -> Result<bool> {
         Ok(!self.origins.has_revocations() || self.view(snapshot, record)?.is_some())
     }
 
-    /// Returns the view of `record` as users see it: flagged as forked if one of its changes lies past a fork.
+    /// Returns the view of `record` as users see it: with an exact indicator count, and flagged as forked if one of its
+    /// changes lies past a fork.
     pub fn user_view(&self, snapshot: &Snapshot, record: RecordId) -> Result<Option<View>> {
         let Some(mut view) = self.view(snapshot, record)? else { return Ok(None) };
+        recount(&mut view, |part| self.view(snapshot, part))?;
         if self.is_forked(snapshot, record)? {
             view.mark_forked();
         }
@@ -404,6 +411,28 @@ impl Views {
             None => Ok(None),
         }
     }
+}
+
+fn read_parts(alert: &AlertView, read: impl Fn(RecordId) -> Result<Option<View>>) -> Result<Vec<PartView>> {
+    let mut parts = Vec::new();
+    for part in alert.active_parts() {
+        if let Some(View::Part(view)) = read(part.id)? {
+            parts.push(*view);
+        }
+    }
+    Ok(parts)
+}
+
+/// Counts the indicators of an alert whose parts several nodes may have changed. A corrupt part counts as missing.
+pub(crate) fn recount(view: &mut View, read: impl Fn(RecordId) -> Result<Option<View>>) -> Result<()> {
+    if let View::Alert(alert) = view
+        && alert.needs_recount
+    {
+        let parts =
+            read_parts(alert, |part| read(part).or_else(|error| if error.is_io() { Err(error) } else { Ok(None) }))?;
+        alert.recount(&parts);
+    }
+    Ok(())
 }
 
 /// Returns the JSON that an event carries for a record that is no longer visible.

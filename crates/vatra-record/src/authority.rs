@@ -2,7 +2,7 @@
 
 use thiserror::Error;
 use vatra_model::change::{Create, Edit, IdSource, RecordKind, SectionId, record_id};
-use vatra_model::limits::{CHANGE_DEPS_MAX, CHANGE_OPS_MAX};
+use vatra_model::limits::{CHANGE_DEPS_MAX, CHANGE_OPS_MAX, CHANGE_SEEN_MAX};
 use vatra_model::part::PartName;
 use vatra_model::schema::SectionSchema;
 use vatra_model::{Audience, MemberCode, RecordId};
@@ -107,7 +107,8 @@ pub(crate) fn check_edit(record: RecordId, author: MemberCode, edit: &Edit) -> R
     if edit.record != record {
         return Err(RejectReason::OtherRecord);
     }
-    if edit.ops.len() > CHANGE_OPS_MAX || edit.deps.len() > CHANGE_DEPS_MAX {
+    if edit.ops.len() > CHANGE_OPS_MAX || edit.deps.len() > CHANGE_DEPS_MAX || edit.seen.actors.len() > CHANGE_SEEN_MAX
+    {
         return Err(RejectReason::TooMany);
     }
     match edit.section {

@@ -1,5 +1,6 @@
 //! Maps operations to their effect under the schema's merge rules. Shared by the Automerge path and the fast path.
 
+use sha2::{Digest as _, Sha256};
 use vatra_model::change::{Op, TLP, Value};
 use vatra_model::schema::enums::{AlertStatus, Tlp};
 use vatra_model::schema::{Join, Rule, SectionSchema, SetJoin};
@@ -13,6 +14,9 @@ pub(crate) struct FieldKey<'a> {
     pub(crate) element: Option<&'a str>,
 }
 
+/// Collision-resistant hash of a [`FieldKey`].
+pub(crate) type KeyHash = u128;
+
 /// Separator between a set name and an element key. No schema field name contains it.
 const SEPARATOR: char = '/';
 
@@ -23,6 +27,21 @@ impl<'a> FieldKey<'a> {
             None => self.name.to_owned(),
             Some(element) => format!("{}{SEPARATOR}{element}", self.name),
         }
+    }
+
+    /// Returns the hash by which the causal graph identifies the key.
+    pub(crate) fn hash(self) -> KeyHash {
+        let hash = Sha256::digest(self.to_key());
+        u128::from_le_bytes(std::array::from_fn(|index| hash[index]))
+    }
+
+    /// Returns the size in bytes that the key with `value` counts towards the section limit. Never 0.
+    pub(crate) fn size_with(self, value: &Value) -> u32 {
+        let value = match value {
+            Value::Text(text) => text.len(),
+            Value::Null | Value::Bool(_) | Value::Int(_) => 8,
+        };
+        u32::try_from(self.name.len() + self.element.map_or(0, str::len) + value).unwrap_or(u32::MAX)
     }
 
     /// Parses a flat key.
@@ -118,23 +137,19 @@ pub(crate) fn assigned_label(schema: Option<SectionSchema>, kind: ChangeKind, op
     }
 }
 
-/// Returns whether `ops` only set the status.
-pub(crate) fn only_status(ops: &[Op]) -> bool {
-    ops.iter().all(|op| matches!(op, Op::Set { field, .. } if field == "status"))
+/// Returns whether `ops` end an alert or contact.
+pub(crate) fn ends(ops: &[Op]) -> bool {
+    ops.iter()
+        .any(|op| matches!(op, Op::Set { field, value: Value::Text(text) } if field == "status" && text != "active"))
 }
 
-/// Returns the approximate payload size of `ops` in bytes, which counts towards the section limit.
-pub(crate) fn weight(ops: &[Op]) -> usize {
-    let value = |value: &Value| match value {
-        Value::Text(text) => text.len(),
-        Value::Null | Value::Bool(_) | Value::Int(_) => 8,
+/// Returns a hash of `value` for equality tests, or `None` for null.
+pub(crate) fn digest(value: &Value) -> Option<u64> {
+    let hash = match value {
+        Value::Null => return None,
+        Value::Bool(flag) => Sha256::digest([0, u8::from(*flag)]),
+        Value::Int(number) => Sha256::new().chain_update([1]).chain_update(number.to_le_bytes()).finalize(),
+        Value::Text(text) => Sha256::new().chain_update([2]).chain_update(text).finalize(),
     };
-    ops.iter()
-        .map(|op| match op {
-            Op::Set { field, value: new } => field.len() + value(new),
-            Op::Add { set, key, value: new } => set.len() + key.len() + value(new),
-            Op::Remove { set, key } => set.len() + key.len(),
-            Op::Unknown { .. } => 8,
-        })
-        .sum()
+    Some(u64::from_le_bytes(std::array::from_fn(|index| hash[index])))
 }

@@ -1,72 +1,72 @@
-//! Causal graph (DAG) of a section's changes: heads, causal history, and the merge rules for the status and label.
+//! Causal graph (DAG) of a section's changes: the happened-before relation, and the merge rules for the status and label.
+//!
+//! The graph keeps a few dozen bytes per change and no values. A change happened before another if it is an ancestor
+//! through dependencies, or if the version vector of that change or of an ancestor covers it (ADR 0073). Neither
+//! depends on which changes of other members are present.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use vatra_model::change::Source;
+use vatra_model::change::{ActorId, Source};
 use vatra_model::schema::enums::{AlertStatus, Tlp};
-use vatra_model::{ChangeId, Hlc, MemberCode, NodeKey};
+use vatra_model::{ChangeId, Hlc, MemberCode, WallMs};
 
-use crate::document::DerivedHash;
+use crate::budget::Usage;
+use crate::effect::KeyHash;
 use crate::record::QuarantineReason;
 
 /// Metadata of one change, stored alongside the document.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Node {
+    pub(crate) id: ChangeId,
     pub(crate) author: MemberCode,
-    pub(crate) origin: NodeKey,
+    pub(crate) actor: ActorId,
     pub(crate) hlc: Hlc,
-    pub(crate) deps: Vec<ChangeId>,
-    /// Approximate size of the change's operations in bytes.
-    pub(crate) weight: u32,
-    pub(crate) is_create: bool,
+    /// Indexes of the dependencies in the graph.
+    pub(crate) deps: Vec<usize>,
+    /// Length of the longest chain of dependencies.
+    pub(crate) depth: u32,
+    /// The entries that the change adds to the version vector of its ancestors.
+    pub(crate) seen: Vec<(ActorId, u32)>,
+    pub(crate) writes: Vec<Write>,
+    /// The author's use of the section limits, up to and including this change.
+    pub(crate) usage: Usage,
     pub(crate) source: Source,
+    /// Modification time that the external source reported for the imported state.
+    pub(crate) source_time: Option<WallMs>,
+    pub(crate) is_create: bool,
+    /// Whether the change is a create or an import, against which later imports are compared.
+    pub(crate) is_baseline: bool,
     /// Whether the change contains data that only a newer version understands.
     pub(crate) is_newer: bool,
     /// Status that the change assigns to the alert, if any.
     pub(crate) status: Option<AlertStatus>,
     /// TLP label that the change assigns to the record, if any.
     pub(crate) label: Option<Tlp>,
-    pub(crate) outcome: Outcome,
+    /// Why the change has no effect. Such a change has no writes and no version vector.
+    pub(crate) quarantine: Option<QuarantineReason>,
 }
 
-/// Result of applying a change to the document.
+/// An assignment or deletion of one key, without its value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Outcome {
-    /// The change was applied and has this Automerge hash.
-    Derived(DerivedHash),
-    /// The change is in the graph but has no effect.
-    Quarantined(QuarantineReason),
+pub(crate) struct Write {
+    pub(crate) key: KeyHash,
+    /// Size of the key and value in bytes, or 0 for a deletion.
+    pub(crate) bytes: u32,
+    /// Hash of the value, if the change is a baseline and assigns one.
+    pub(crate) digest: Option<u64>,
+    /// Whether the value is in the document, because nothing has replaced it.
+    pub(crate) is_live: bool,
 }
 
-impl Node {
-    pub(crate) fn is_applied(&self) -> bool {
-        self.derived().is_some()
-    }
-
-    pub(crate) fn derived(&self) -> Option<DerivedHash> {
-        match self.outcome {
-            Outcome::Derived(hash) => Some(hash),
-            Outcome::Quarantined(_) => None,
-        }
-    }
-}
-
-/// The causal graph of one section. A node is always inserted after its dependencies.
+/// The causal graph of one section.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Graph {
-    nodes: BTreeMap<ChangeId, Node>,
-    /// Node ids in insertion order, which is a topological order.
-    order: Vec<ChangeId>,
-    heads: BTreeSet<ChangeId>,
-    weight: usize,
+    /// The changes in insertion order. Each follows its dependencies.
+    pub(crate) nodes: Vec<Node>,
 }
 
-/// Count and total size in bytes of a set of changes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Extent {
-    pub(crate) count: usize,
-    pub(crate) weight: usize,
-}
+/// The highest depth that has been seen of each actor.
+pub(crate) type VersionVector = BTreeMap<ActorId, u32>;
 
 /// Status of an alert, merged from the changes to its core section.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -78,94 +78,147 @@ pub(crate) struct MergedStatus {
     pub(crate) claims: Vec<AlertStatus>,
 }
 
+impl Node {
+    pub(crate) fn is_applied(&self) -> bool {
+        self.quarantine.is_none()
+    }
+
+    /// Returns whether `vector` includes this change.
+    pub(crate) fn is_in(&self, vector: &VersionVector) -> bool {
+        vector.get(&self.actor).is_some_and(|depth| *depth >= self.depth)
+    }
+}
+
+/// Joins version vector entries by taking the maximum for each actor.
+pub(crate) fn join(entries: impl IntoIterator<Item = (ActorId, u32)>) -> VersionVector {
+    let mut vector = VersionVector::new();
+    for (actor, depth) in entries {
+        let known = vector.entry(actor).or_default();
+        *known = depth.max(*known);
+    }
+    vector
+}
+
 impl Graph {
+    /// Returns the index of a change. The search starts at the end, where dependencies usually are.
+    pub(crate) fn find(&self, id: &ChangeId) -> Option<usize> {
+        self.nodes.iter().rposition(|node| node.id == *id)
+    }
+
     pub(crate) fn contains(&self, id: &ChangeId) -> bool {
-        self.nodes.contains_key(id)
+        self.find(id).is_some()
     }
 
-    pub(crate) fn node(&self, id: &ChangeId) -> Option<&Node> {
-        self.nodes.get(id)
+    pub(crate) fn applied(&self) -> impl Iterator<Item = &Node> {
+        self.nodes.iter().filter(|node| node.is_applied())
     }
 
-    /// Iterates over the changes in topological order.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (&ChangeId, &Node)> {
-        self.order.iter().filter_map(|id| self.nodes.get_key_value(id))
+    /// Returns the depth of a change with these dependencies.
+    pub(crate) fn depth_after(&self, deps: &[usize]) -> u32 {
+        deps.iter().map(|dep| self.nodes[*dep].depth.saturating_add(1)).max().unwrap_or(0)
     }
 
-    pub(crate) fn applied(&self) -> impl Iterator<Item = (&ChangeId, &Node)> {
-        self.nodes.iter().filter(|(_, node)| node.is_applied())
+    /// Returns the indexes of the changes on which no change of the same member depends.
+    pub(crate) fn member_heads(&self) -> Vec<usize> {
+        self.unreferenced(|node, dep| node.author == dep.author)
     }
 
-    pub(crate) fn heads(&self) -> &BTreeSet<ChangeId> {
-        &self.heads
-    }
-
-    pub(crate) fn extent(&self) -> Extent {
-        Extent { count: self.nodes.len(), weight: self.weight }
-    }
-
-    /// Adds a change. Panics if any of its dependencies is missing.
-    pub(crate) fn insert(&mut self, id: ChangeId, node: Node) {
-        assert!(node.deps.iter().all(|dep| self.contains(dep)), "a change must be inserted after its dependencies");
-        for dep in &node.deps {
-            self.heads.remove(dep);
+    /// Returns the indexes of the changes that are not a dependency for which `counts` holds.
+    fn unreferenced(&self, counts: impl Fn(&Node, &Node) -> bool) -> Vec<usize> {
+        let mut is_head = vec![true; self.nodes.len()];
+        for node in &self.nodes {
+            for dep in &node.deps {
+                is_head[*dep] &= !counts(node, &self.nodes[*dep]);
+            }
         }
-        self.heads.insert(id);
-        self.weight += node.weight as usize;
-        self.order.push(id);
-        self.nodes.insert(id, node);
+        (0..is_head.len()).filter(|index| is_head[*index]).collect()
     }
 
-    /// Returns the causal history of `deps`, including `deps` themselves.
-    fn causal_history(&self, deps: &[ChangeId]) -> BTreeSet<ChangeId> {
-        let mut past: BTreeSet<ChangeId> = deps.iter().copied().collect();
-        let mut stack: Vec<ChangeId> = deps.to_vec();
-        while let Some(node) = stack.pop().and_then(|id| self.nodes.get(&id)) {
-            stack.extend(node.deps.iter().copied().filter(|dep| past.insert(*dep)));
+    /// Returns the sorted ids of the latest changes: those that no other change depends on or names as seen.
+    ///
+    /// A vector hides only another member's change that it identifies uniquely. A writer therefore cannot add a change without
+    /// altering the result, even if it reuses a depth.
+    pub(crate) fn heads(&self) -> Vec<ChangeId> {
+        let mut heads: Vec<&Node> = self.unreferenced(|_, _| true).into_iter().map(|head| &self.nodes[head]).collect();
+        if heads.len() > 1 {
+            let mut slots: BTreeMap<(ActorId, u32), (MemberCode, usize)> =
+                heads.iter().map(|head| ((head.actor, head.depth), (head.author, 0))).collect();
+            for node in &self.nodes {
+                slots.entry((node.actor, node.depth)).and_modify(|(_, count)| *count += 1);
+            }
+            let named = self.nodes.iter().flat_map(|node| node.seen.iter().map(|entry| (node.author, entry)));
+            let hides = |by, entry| slots.get(entry).is_some_and(|(author, count)| *author != by && *count == 1);
+            let hidden: BTreeSet<_> = named.filter(|(by, entry)| hides(*by, *entry)).map(|(_, entry)| entry).collect();
+            heads.retain(|head| !hidden.contains(&(head.actor, head.depth)));
+        }
+        let mut ids: Vec<ChangeId> = heads.into_iter().map(|head| head.id).collect();
+        ids.sort_unstable();
+        ids
+    }
+
+    /// Returns whether one actor made all changes, each on top of the previous one.
+    pub(crate) fn is_linear(&self) -> bool {
+        let mut pairs = self.nodes.windows(2).enumerate();
+        pairs.all(|(index, pair)| pair[1].deps == [index] && pair[0].actor == pair[1].actor)
+    }
+
+    /// Marks `deps` and everything that they depend on, by index.
+    pub(crate) fn ancestors(&self, deps: &[usize]) -> Vec<bool> {
+        let mut marked = vec![false; self.nodes.len()];
+        deps.iter().for_each(|dep| marked[*dep] = true);
+        for (index, node) in self.nodes.iter().enumerate().rev() {
+            if marked[index] {
+                node.deps.iter().for_each(|dep| marked[*dep] = true);
+            }
+        }
+        marked
+    }
+
+    /// Iterates over the marked changes.
+    pub(crate) fn marked<'a>(&'a self, marks: &'a [bool]) -> impl Iterator<Item = &'a Node> {
+        self.nodes.iter().zip(marks).filter_map(|(node, is_marked)| is_marked.then_some(node))
+    }
+
+    /// Marks the causal past of a change with these dependencies and version vector entries, by index.
+    pub(crate) fn past(&self, deps: &[usize], seen: &[(ActorId, u32)]) -> Vec<bool> {
+        let mut past = self.ancestors(deps);
+        let vector = join(self.marked(&past).flat_map(|node| &node.seen).chain(seen).copied());
+        if !vector.is_empty() {
+            past.iter_mut().zip(&self.nodes).for_each(|(is_past, node)| *is_past |= node.is_in(&vector));
         }
         past
     }
 
-    /// Returns the count and size of the causal history of a change with these dependencies.
-    pub(crate) fn extent_of_past(&self, deps: &[ChangeId]) -> Extent {
-        let past = self.causal_history(deps);
-        let weight = past.iter().filter_map(|id| self.nodes.get(id)).map(|node| node.weight as usize).sum();
-        Extent { count: past.len(), weight }
-    }
-
-    /// Maps dependencies to Automerge hashes. A quarantined dependency is replaced by its nearest applied ancestors.
-    pub(crate) fn derived_deps(&self, deps: &[ChangeId]) -> Vec<DerivedHash> {
-        let mut hashes = BTreeSet::new();
-        let mut seen: BTreeSet<ChangeId> = deps.iter().copied().collect();
-        let mut stack: Vec<ChangeId> = deps.to_vec();
-        while let Some(node) = stack.pop().and_then(|id| self.nodes.get(&id)) {
-            match node.outcome {
-                Outcome::Derived(hash) => {
-                    hashes.insert(hash);
-                }
-                Outcome::Quarantined(_) => stack.extend(node.deps.iter().copied().filter(|dep| seen.insert(*dep))),
-            }
+    /// Marks the changes that have `change` in their causal past, by index.
+    ///
+    /// `change` need not be in the graph yet: another member's later edit can arrive before it.
+    pub(crate) fn future(&self, change: &Node) -> Vec<bool> {
+        let own = self.find(&change.id);
+        let mut future = vec![false; self.nodes.len()];
+        for (index, node) in self.nodes.iter().enumerate() {
+            future[index] = node.deps.iter().any(|dep| future[*dep] || Some(*dep) == own)
+                || node.seen.iter().any(|(actor, depth)| *actor == change.actor && *depth >= change.depth);
         }
-        hashes.into_iter().collect()
+        future
     }
 
     /// Returns the strictest label that any applied change assigns, so that no edit can lower it (ADR 0062).
     pub(crate) fn label(&self) -> Option<Tlp> {
-        self.applied().filter_map(|(_, node)| node.label).max()
+        self.applied().filter_map(|node| node.label).max()
     }
 
     /// Merges the status of the alert.
     ///
-    /// A terminal status takes effect only if every change concurrent with it also sets a terminal status. Otherwise it
-    /// is disputed, and the alert stays active until a causally later change resolves the conflict.
+    /// A terminal status takes effect only if every change by a person that is concurrent with it also sets a terminal
+    /// status. Otherwise it is disputed, and the alert stays active until a causally later change resolves the conflict.
     pub(crate) fn merged_status(&self) -> MergedStatus {
         let mut claims = self.claims();
-        claims.sort_by_key(|(id, node, _)| std::cmp::Reverse((node.hlc, **id)));
-        let terminal = || claims.iter().filter(|(_, _, status)| status.is_terminal());
-        let undisputed = terminal().filter(|(id, _, _)| !self.is_disputed(id)).map(|(_, _, status)| *status).min();
+        claims.sort_by_key(|(node, _)| std::cmp::Reverse((node.hlc, node.id)));
+        let terminal = || claims.iter().filter(|(_, status)| status.is_terminal());
+        let undisputed = terminal().filter(|(node, _)| !self.is_disputed(node)).map(|(_, status)| *status).min();
         let disputed = undisputed.is_none() && terminal().next().is_some();
         let mut distinct = Vec::new();
-        for (_, _, status) in &claims {
+        for (_, status) in &claims {
             if !distinct.contains(status) {
                 distinct.push(*status);
             }
@@ -176,32 +229,29 @@ impl Graph {
         MergedStatus { status: undisputed.unwrap_or(AlertStatus::Active), disputed, claims: distinct }
     }
 
-    /// Returns the concurrent status assignments: those that no later status assignment causally follows.
-    fn claims(&self) -> Vec<(&ChangeId, &Node, AlertStatus)> {
-        let all: Vec<_> = self.applied().filter_map(|(id, node)| Some((id, node, node.status?))).collect();
-        if all.len() < 2 {
-            return all;
+    /// Returns the status assignments that no later one causally follows. A person's assignment hides automatic ones.
+    fn claims(&self) -> Vec<(&Node, AlertStatus)> {
+        let assigning = || self.applied().filter(|node| node.status.is_some());
+        if assigning().next().is_none() {
+            return Vec::new();
         }
-        let mut superseded = BTreeSet::new();
-        for (_, node, _) in &all {
-            superseded.append(&mut self.causal_history(&node.deps));
+        let deps: Vec<usize> = assigning().flat_map(|node| &node.deps).copied().collect();
+        let seen: Vec<(ActorId, u32)> = assigning().flat_map(|node| &node.seen).copied().collect();
+        let superseded = self.past(&deps, &seen);
+        let current = self.nodes.iter().zip(superseded).filter(|(node, is_past)| node.is_applied() && !is_past);
+        let mut claims: Vec<_> = current.filter_map(|(node, _)| Some((node, node.status?))).collect();
+        if claims.iter().any(|(node, _)| !node.source.is_automatic()) {
+            claims.retain(|(node, _)| !node.source.is_automatic());
         }
-        all.into_iter().filter(|(id, _, _)| !superseded.contains(id)).collect()
+        claims
     }
 
     /// Returns whether the change `terminal` is concurrent with a person's change that does not set a terminal status.
-    fn is_disputed(&self, terminal: &ChangeId) -> bool {
-        let past = self.causal_history(&[*terminal]);
-        let mut future = BTreeSet::from([*terminal]);
-        // Topological order lets a single pass find all descendants.
-        for (id, node) in self.iter() {
-            if node.deps.iter().any(|dep| future.contains(dep)) {
-                future.insert(*id);
-            }
-        }
-        self.applied().any(|(id, node)| {
-            let concurrent = !past.contains(id) && !future.contains(id);
-            concurrent && !node.source.is_automatic() && !node.status.is_some_and(AlertStatus::is_terminal)
+    fn is_disputed(&self, terminal: &Node) -> bool {
+        let (past, future) = (self.past(&terminal.deps, &terminal.seen), self.future(terminal));
+        self.nodes.iter().enumerate().any(|(index, node)| {
+            let is_concurrent = node.is_applied() && !past[index] && !future[index];
+            is_concurrent && !node.source.is_automatic() && !node.status.is_some_and(AlertStatus::is_terminal)
         })
     }
 }

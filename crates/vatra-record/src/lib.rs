@@ -24,21 +24,22 @@
 //! | immutable | `kind` |
 //!
 //! An alert's `status` has its own rule: ending the alert takes effect only if no other edit of the core section is
-//! concurrent with it, unless that edit also ends the alert (ADR 0006).
+//! concurrent with it, unless that edit also ends the alert (ADR 0006) or is automatic. Imports and other automatic
+//! changes lose every conflict with a person's change (ADR 0072).
 //!
 //! # Call sequence
 //!
 //! 1. Create a record with [`Record::new`], or restore it with [`Record::load`].
 //! 2. Pass each [`AuthoredChange`] to [`Record::apply`], which returns an [`ApplyOutcome`]. A change whose dependencies
 //!    are missing is buffered.
-//! 3. Read the result with [`Record::view`] or [`Record::history`], and persist it with [`Record::save`].
+//! 3. Read the result with [`Record::view`], and persist it with [`Record::save`].
 //!
 //! For a record that has never been edited, [`view_of_create`] builds the same view without Automerge.
 //!
 //! # Example
 //!
 //! ```
-//! use vatra_model::change::Source;
+//! use vatra_model::change::{Seen, Source};
 //! use vatra_model::draft::AlertDraft;
 //! use vatra_model::{Change, ChangeId, Edit, Hlc, MemberCode, NodeKey, Op, SectionId, Value, record_id};
 //! use vatra_record::{AuthoredChange, Record};
@@ -52,7 +53,8 @@
 //! let set_severity = |severity: &str| {
 //!     let ops = vec![Op::Set { field: "severity".into(), value: Value::Text(severity.into()) }];
 //!     let deps = vec![ChangeId([0; 16])];
-//!     Change::Edit(Edit { record: id, section: SectionId::Core, deps, ops, source: Source::Person, audience: None })
+//!     let (seen, source) = (Seen::default(), Source::Person);
+//!     Change::Edit(Edit { record: id, section: SectionId::Core, deps, seen, ops, source, audience: None })
 //! };
 //! let changes = [Change::Create(create), set_severity("extreme"), set_severity("minor")];
 //!
@@ -74,9 +76,9 @@
 mod record;
 
 mod authority;
-mod history;
 mod snapshot;
 
+mod budget;
 mod graph;
 mod section;
 
@@ -88,8 +90,7 @@ mod source;
 mod unedited;
 
 pub use authority::RejectReason;
-pub use history::{HistoryField, HistoryItem};
-pub use record::{ApplyOutcome, AuthoredChange, MissingDependency, QuarantineReason, Record};
+pub use record::{ApplyOutcome, AuthoredChange, Editor, MissingDependency, QuarantineReason, Record};
 pub use snapshot::LoadError;
 pub use source::SourceChanges;
 pub use unedited::view_of_create;

@@ -11,13 +11,14 @@ mod response;
 use std::collections::BTreeMap;
 
 use sha2::{Digest as _, Sha256};
-use vatra_model::change::{ISSUED_AT, IdSource, MODIFIED_AT, RecordKind, Value, wall_time};
+use vatra_model::change::{ISSUED_AT, IdSource, MODIFIED_AT, RecordKind, SERIAL, Value, wall_time};
 use vatra_model::schema::enums::{AlertStatus, Tlp};
 use vatra_model::time::WallMs;
 use vatra_model::view::{View, WallUs};
 use vatra_model::{ChangeId, Hlc, MemberCode, RecordId, SectionId};
 
 use crate::authority::Identity;
+use crate::document::OwnedCell;
 use crate::effect::FieldKey;
 use crate::graph::MergedStatus;
 use crate::section::Section;
@@ -29,10 +30,14 @@ pub(crate) struct Cell<'a> {
     pub(crate) value: &'a Value,
     pub(crate) hlc: Hlc,
     pub(crate) writer: ChangeId,
+    /// Whether an import or the node itself wrote the value.
+    pub(crate) is_automatic: bool,
+    /// Modification time that the external source reported for the value, if it was imported.
+    pub(crate) source_time: Option<WallMs>,
 }
 
 /// Sorts cells into merge order: by field, then newest first by HLC timestamp, with the change id as tie-breaker.
-pub(crate) fn sort_cells(cells: &mut [Cell<'_>]) {
+fn sort_cells(cells: &mut [Cell<'_>]) {
     cells.sort_unstable_by(|a, b| (a.field, b.hlc, b.writer).cmp(&(b.field, a.hlc, a.writer)));
 }
 
@@ -55,12 +60,14 @@ pub(crate) struct CoreMeta {
     pub(crate) label: Option<Tlp>,
     /// HLC timestamp of the earliest create.
     pub(crate) created: Hlc,
+    /// Whether one node made all changes, one after the other.
+    pub(crate) is_linear: bool,
 }
 
 /// Builds the view of a record. Returns `None` if no create has been applied.
 pub(crate) fn view(id: RecordId, identity: &Identity, sections: &BTreeMap<SectionId, Section>) -> Option<View> {
     let core = sections.get(&SectionId::Core)?;
-    let created = core.graph.applied().filter(|(_, node)| node.is_create).map(|(_, node)| node.hlc).min()?;
+    let created = core.graph.applied().filter(|node| node.is_create).map(|node| node.hlc).min()?;
     let owned = core.document.cells();
     let cells = cells(core, &owned);
     let core_meta = CoreMeta {
@@ -68,11 +75,12 @@ pub(crate) fn view(id: RecordId, identity: &Identity, sections: &BTreeMap<Sectio
         merged_status: core.graph.merged_status(),
         label: core.graph.label(),
         created,
+        is_linear: core.graph.is_linear(),
     };
     let mut responses = BTreeMap::new();
     for (section_id, section) in sections {
         let SectionId::Response(member) = section_id else { continue };
-        if section.graph.extent().count == 0 {
+        if section.graph.nodes.is_empty() {
             continue;
         }
         let owned = section.document.cells();
@@ -83,12 +91,12 @@ pub(crate) fn view(id: RecordId, identity: &Identity, sections: &BTreeMap<Sectio
 }
 
 fn section_meta(section: &Section, cells: &[Cell<'_>]) -> SectionMeta {
-    let newest = section.graph.applied().map(|(_, node)| node.hlc).max().unwrap_or_default();
+    let newest = section.graph.applied().map(|node| node.hlc).max().unwrap_or_default();
     SectionMeta {
-        heads: section.graph.heads().iter().copied().collect(),
+        heads: section.graph.heads(),
         newest,
         newest_at: authored_at(newest, cells),
-        is_newer: section.graph.applied().any(|(_, node)| node.is_newer),
+        is_newer: section.graph.applied().any(|node| node.is_newer),
     }
 }
 
@@ -102,23 +110,34 @@ pub(crate) fn authored_at(hlc: Hlc, cells: &[Cell<'_>]) -> WallMs {
     explicit.filter_map(|cell| wall_time(cell.value)).max().unwrap_or(hlc.wall())
 }
 
-fn cells<'a>(section: &'a Section, owned: &'a [crate::document::OwnedCell]) -> Vec<Cell<'a>> {
-    let cell = |cell: &'a crate::document::OwnedCell| {
-        let hlc = section.graph.node(&cell.writer)?.hlc;
-        Some(Cell { field: FieldKey::from_key(&cell.key), value: &cell.value, hlc, writer: cell.writer })
+/// Returns the values that take part in the merge, sorted by field and then newest first.
+///
+/// People's values hide automatic ones. Of several automatic values, only that of the latest source version remains,
+/// so automatic changes never cause a conflict (ADR 0072).
+pub(crate) fn cells<'a>(section: &Section, owned: &'a [OwnedCell]) -> Vec<Cell<'a>> {
+    let cell = |cell: &'a OwnedCell| {
+        let node = section.graph.nodes.get(cell.writer)?;
+        Some(Cell {
+            field: FieldKey::from_key(&cell.key),
+            value: &cell.value,
+            hlc: node.hlc,
+            writer: node.id,
+            is_automatic: node.source.is_automatic(),
+            source_time: node.source_time,
+        })
     };
     let mut cells: Vec<Cell<'a>> = owned.iter().filter_map(cell).collect();
     sort_cells(&mut cells);
-    let is_manual = |cell: &&Cell<'a>| section.graph.node(&cell.writer).is_some_and(|node| !node.source.is_automatic());
     let mut shown = Vec::with_capacity(cells.len());
     for group in cells.chunk_by(|a, b| a.field == b.field) {
-        // People's values hide automatic ones. Of several automatic values, only the newest is shown.
-        match group {
-            [first, ..] if matches!(first.field.name, "parts" | "received_at" | ISSUED_AT | MODIFIED_AT) => {
-                shown.extend(group);
+        match group[0].field.name {
+            "parts" | "received_at" | ISSUED_AT | MODIFIED_AT => shown.extend(group),
+            // Keep the serial number that was assigned first, because people may already have quoted it.
+            SERIAL => shown.extend(group.last()),
+            _ if group.iter().any(|cell| !cell.is_automatic) => {
+                shown.extend(group.iter().filter(|cell| !cell.is_automatic));
             }
-            _ if group.iter().any(|cell| is_manual(&cell)) => shown.extend(group.iter().filter(is_manual)),
-            _ => shown.extend(group.first()),
+            _ => shown.extend(group.iter().max_by_key(|cell| (cell.source_time, cell.hlc, cell.writer))),
         }
     }
     shown

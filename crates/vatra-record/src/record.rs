@@ -1,17 +1,18 @@
 //! The record CRDT: authorises changes, buffers them until their dependencies arrive, and applies them in causal order.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use thiserror::Error;
-use vatra_model::change::{Change, Create, Edit, Source};
+use vatra_model::change::{Change, Create, Edit, Op, Seen, Source};
 use vatra_model::draft::StoredPart;
+use vatra_model::limits::SECTION_WARNING_PERCENT;
 use vatra_model::schema::SectionSchema;
 use vatra_model::view::View;
-use vatra_model::{Audience, ChangeId, Hlc, MemberCode, NodeKey, RecordId, SectionId};
+use vatra_model::{Audience, ChangeId, Hlc, Incarnation, MemberCode, NodeKey, RecordId, SectionId};
 
 use crate::authority::{self, Identity, RejectReason};
 use crate::effect::ChangeKind;
-use crate::graph::Outcome;
+use crate::graph::Write;
 use crate::project;
 use crate::section::{Section, SectionChange};
 
@@ -28,6 +29,17 @@ pub struct AuthoredChange<'a> {
     pub hlc: Hlc,
     /// The decoded change.
     pub change: &'a Change,
+}
+
+/// The node that is about to write an edit.
+#[derive(Clone, Copy, Debug)]
+pub struct Editor {
+    /// The node's member.
+    pub member: MemberCode,
+    /// The node's key.
+    pub node: NodeKey,
+    /// The incarnation of the node's store.
+    pub incarnation: Incarnation,
 }
 
 /// Result of [`Record::apply`].
@@ -64,7 +76,7 @@ pub enum MissingDependency {
 /// Reason why an authorised change has no effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Error)]
 pub enum QuarantineReason {
-    /// The causal history of the change has reached the section limits.
+    /// The author's content or history in the section would exceed its limit.
     #[error("the section has reached its limit of changes or bytes")]
     SectionFull,
     /// Automerge failed to apply the change.
@@ -165,7 +177,16 @@ impl Record {
             self.drop_unauthorised_waiting(&identity);
             self.identity = Some(identity);
         }
-        let body = body(authored, Vec::new(), create.ops.clone(), ChangeKind::Create, create.source);
+        let body = SectionChange {
+            author: authored.author,
+            origin: authored.origin,
+            hlc: authored.hlc,
+            deps: Vec::new(),
+            seen: Seen::default(),
+            ops: create.ops.clone(),
+            kind: ChangeKind::Create,
+            source: create.source,
+        };
         let verdict = self.section(SectionId::Core).add(schema, authored.id, body);
         if is_first {
             self.apply_waiting();
@@ -186,7 +207,7 @@ impl Record {
             return Ok(ApplyOutcome::Duplicate);
         }
         let schema = self.identity.as_ref().map(|identity| SectionSchema::of(identity.kind, edit.section));
-        let body = body(authored, edit.deps.clone(), edit.ops.clone(), ChangeKind::Edit, edit.source);
+        let body = SectionChange::of_edit(authored.author, authored.origin, authored.hlc, edit.clone());
         let section = self.section(edit.section);
         Ok(match schema {
             Some(schema) => section.add(schema, authored.id, body),
@@ -199,8 +220,7 @@ impl Record {
     }
 
     fn section(&mut self, id: SectionId) -> &mut Section {
-        let record = self.id;
-        self.sections.entry(id).or_insert_with(|| Section::new(record, id))
+        self.sections.entry(id).or_insert_with(Section::new)
     }
 
     /// Drops the buffered changes that turn out to be unauthorised once the create has defined the writers.
@@ -238,28 +258,57 @@ impl Record {
     /// Returns why a change is quarantined, or `None` if it took effect or is not in the section.
     #[must_use]
     pub fn quarantine_reason(&self, section: SectionId, change: &ChangeId) -> Option<QuarantineReason> {
-        match self.sections.get(&section)?.graph.node(change)?.outcome {
-            Outcome::Derived(_) => None,
-            Outcome::Quarantined(reason) => Some(reason),
-        }
+        let graph = &self.sections.get(&section)?.graph;
+        graph.nodes[graph.find(change)?].quarantine
     }
 
-    /// Returns why a new edit would be quarantined, so that the caller can avoid writing it. Returns `None` if it fits.
+    /// Builds a person's edit of `section` that follows all changes of this record.
+    ///
+    /// The edit depends only on changes of the editor's own member, so it stays valid if another member removes its
+    /// changes.
+    ///
+    /// # Errors
+    /// Returns the reason why the edit would be quarantined, so that the caller can avoid writing it.
+    pub fn new_edit(&self, editor: Editor, section: SectionId, ops: Vec<Op>) -> Result<Edit, QuarantineReason> {
+        let (record, audience, source) = (self.id, self.audience().cloned(), Source::Person);
+        let mut edit = Edit { record, section, deps: Vec::new(), seen: Seen::default(), ops, source, audience };
+        let (Some(identity), Some(state)) = (&self.identity, self.sections.get(&section)) else { return Ok(edit) };
+        (edit.deps, edit.seen) =
+            state.context_for_edit(editor, section == SectionId::Core && identity.writers.len() > 1);
+        let change = SectionChange::of_edit(editor.member, editor.node, Hlc::default(), edit.clone());
+        let fits = state.admits(SectionSchema::of(identity.kind, section), &change);
+        if fits { Ok(edit) } else { Err(QuarantineReason::SectionFull) }
+    }
+
+    /// Returns the members that have used [`SECTION_WARNING_PERCENT`] or more of a section limit, with their percentage.
     #[must_use]
-    pub fn would_quarantine(&self, edit: &Edit) -> Option<QuarantineReason> {
-        self.sections.get(&edit.section)?.exceeds_limits(&edit.deps, &edit.ops)
+    pub fn members_near_limit(&self) -> BTreeMap<MemberCode, u8> {
+        let mut members = BTreeMap::new();
+        for graph in self.sections.values().map(|section| &section.graph) {
+            for head in graph.member_heads().into_iter().map(|head| &graph.nodes[head]) {
+                if head.usage.percent() >= SECTION_WARNING_PERCENT {
+                    let percent: &mut u8 = members.entry(head.author).or_default();
+                    *percent = u8::try_from(head.usage.percent()).unwrap_or(u8::MAX).max(*percent);
+                }
+            }
+        }
+        members
     }
 
-    /// Returns the sorted heads of a section: the changes that no other change depends on.
+    /// Returns the sorted heads of a section: the changes that no other change follows.
     #[must_use]
     pub fn heads(&self, section: SectionId) -> Vec<ChangeId> {
-        self.sections.get(&section).map(|section| section.graph.heads().iter().copied().collect()).unwrap_or_default()
+        self.sections.get(&section).map(|section| section.graph.heads()).unwrap_or_default()
     }
 
-    /// Returns the dependencies for a new edit: the section's heads, up to the limit per change.
+    /// Returns the newest heads of a section, up to the limit on the dependencies of one change.
+    ///
+    /// They can belong to any member. Nodes write their own edits with [`Record::new_edit`] instead.
     #[must_use]
     pub fn deps_for_edit(&self, section: SectionId) -> Vec<ChangeId> {
-        self.sections.get(&section).map(Section::deps_for_edit).unwrap_or_default()
+        let heads = self.heads(section);
+        let nodes = self.sections.get(&section).into_iter().flat_map(|section| &section.graph.nodes);
+        Section::newest_deps(nodes.filter(|node| heads.binary_search(&node.id).is_ok()))
     }
 
     /// Returns the sorted ids of the missing changes that buffered changes depend on. Empty if only the create is
@@ -280,13 +329,10 @@ impl Record {
         missing
     }
 
-    /// Returns the Automerge hash derived from each applied change.
-    ///
-    /// Nodes of the same version that derive different hashes have diverged, even if their views are equal.
+    /// Returns the ids of the changes that have taken effect.
     #[must_use]
-    pub fn derived_hashes(&self) -> BTreeMap<ChangeId, [u8; 32]> {
-        let nodes = self.sections.values().flat_map(|section| section.graph.applied());
-        nodes.filter_map(|(id, node)| Some((*id, node.derived()?))).collect()
+    pub fn applied_changes(&self) -> BTreeSet<ChangeId> {
+        self.sections.values().flat_map(|section| section.graph.applied()).map(|node| node.id).collect()
     }
 
     /// Returns whether a change is in a section's causal graph, either applied or quarantined.
@@ -316,22 +362,29 @@ impl Record {
     /// Returns the number of applied and quarantined changes.
     #[must_use]
     pub fn change_count(&self) -> usize {
-        self.sections.values().map(|section| section.graph.extent().count).sum()
+        self.sections.values().map(|section| section.graph.nodes.len()).sum()
     }
 
-    /// Returns the approximate payload size of the record's changes in bytes, as an estimate of its storage cost.
+    /// Returns the approximate size in bytes of the record's content and causal graphs, as an estimate of its storage
+    /// cost.
     #[must_use]
     pub fn weight(&self) -> usize {
-        self.sections.values().map(|section| section.graph.extent().weight).sum()
+        let nodes = self.sections.values().flat_map(|section| &section.graph.nodes);
+        let size = |write: &Write| size_of::<Write>() + if write.is_live { write.bytes as usize } else { 0 };
+        nodes.map(|node| size_of::<ChangeId>() + node.writes.iter().map(size).sum::<usize>()).sum()
     }
 
-    /// Returns the view and section usage of a part, or `None` if the record is not a part.
+    /// Returns the view of a part and the highest usage among its writers, or `None` if the record is not a part.
     #[must_use]
     pub fn stored_part(&self) -> Option<StoredPart> {
-        match self.view()? {
-            View::Part(view) => Some(StoredPart { view: *view, bytes: self.weight(), changes: self.change_count() }),
-            View::Alert(_) | View::Contact(_) => None,
+        let View::Part(view) = self.view()? else { return None };
+        let graph = &self.sections.get(&SectionId::Core)?.graph;
+        let (heads, mut part) = (graph.member_heads(), StoredPart::unedited(*view));
+        for writer in &part.view.writers {
+            let (usage, _) = graph.usage(*writer, &heads);
+            (part.bytes, part.history) = (part.bytes.max(usage.bytes), part.history.max(usage.history));
         }
+        Some(part)
     }
 
     /// Returns the materialised view, or `None` while the create is missing.
@@ -339,14 +392,4 @@ impl Record {
     pub fn view(&self) -> Option<View> {
         project::view(self.id, self.identity.as_ref()?, &self.sections)
     }
-}
-
-fn body(
-    authored: AuthoredChange<'_>,
-    deps: Vec<ChangeId>,
-    ops: Vec<vatra_model::Op>,
-    kind: ChangeKind,
-    source: Source,
-) -> SectionChange {
-    SectionChange { author: authored.author, origin: authored.origin, hlc: authored.hlc, deps, ops, kind, source }
 }

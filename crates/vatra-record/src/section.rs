@@ -3,20 +3,17 @@
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use vatra_model::change::{Op, Source};
-use vatra_model::limits::{CHANGE_DEPS_MAX, PENDING_CHANGES_MAX, SECTION_BYTES_MAX, SECTION_CHANGES_MAX};
+use vatra_model::change::{ActorId, Edit, Op, Seen, Source, Value};
+use vatra_model::limits::{CHANGE_DEPS_MAX, CHANGE_SEEN_MAX, PENDING_CHANGES_MAX};
 use vatra_model::schema::SectionSchema;
-use vatra_model::{ChangeId, Hlc, MemberCode, NodeKey, RecordId, SectionId};
+use vatra_model::schema::alert_elements::SourceState;
+use vatra_model::{ChangeId, Hlc, MemberCode, NodeKey};
 
-use crate::document::{DerivedHash, Document, Write};
-use crate::effect::{ChangeKind, Effect, assigned_label, assigned_status, effect_of, only_status, weight};
-use crate::graph::{Graph, Node, Outcome};
-use crate::record::{ApplyOutcome, QuarantineReason};
-
-/// Number of status-only changes accepted beyond the section's change limit, so that an alert can always be cancelled.
-pub(crate) const SECTION_RESERVE_CHANGES: usize = 64;
-/// Maximum size in bytes of a change that is accepted even though the section has reached its size limit.
-pub(crate) const SECTION_RESERVE_CHANGE_BYTES: usize = 1024;
+use crate::budget::Usage;
+use crate::document::Document;
+use crate::effect::{ChangeKind, Effect, FieldKey, KeyHash, assigned_label, assigned_status, digest, effect_of, ends};
+use crate::graph::{Graph, Node, Write, join};
+use crate::record::{ApplyOutcome, Editor, QuarantineReason};
 
 /// The content and authorship of a change to a section.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,9 +22,17 @@ pub(crate) struct SectionChange {
     pub(crate) origin: NodeKey,
     pub(crate) hlc: Hlc,
     pub(crate) deps: Vec<ChangeId>,
+    pub(crate) seen: Seen,
     pub(crate) ops: Vec<Op>,
     pub(crate) kind: ChangeKind,
     pub(crate) source: Source,
+}
+
+impl SectionChange {
+    pub(crate) fn of_edit(author: MemberCode, origin: NodeKey, hlc: Hlc, edit: Edit) -> SectionChange {
+        let Edit { deps, seen, ops, source, .. } = edit;
+        SectionChange { author, origin, hlc, deps, seen, ops, kind: ChangeKind::Edit, source }
+    }
 }
 
 /// One section of a record.
@@ -38,10 +43,12 @@ pub(crate) struct Section {
     pub(crate) waiting: BTreeMap<ChangeId, SectionChange>,
 }
 
+/// The last value that a change assigns to each key, or `None` for a deletion. In the order of [`Node::writes`].
+type Assignments<'a> = Vec<(FieldKey<'a>, Option<&'a Value>)>;
+
 impl Section {
-    pub(crate) fn new(record: RecordId, id: SectionId) -> Section {
-        let document = Document::genesis(record, id);
-        Section { document, graph: Graph::default(), waiting: BTreeMap::new() }
+    pub(crate) fn new() -> Section {
+        Section { document: Document::new(), graph: Graph::default(), waiting: BTreeMap::new() }
     }
 
     pub(crate) fn has_or_buffers(&self, id: &ChangeId) -> bool {
@@ -62,7 +69,7 @@ impl Section {
         if !self.is_ready(&change) {
             return self.buffer(id, change);
         }
-        let verdict = self.insert(schema, id, change);
+        let verdict = self.insert(schema, id, &change);
         self.apply_ready(schema);
         verdict
     }
@@ -77,7 +84,7 @@ impl Section {
             }
             for id in ready {
                 if let Some(change) = self.waiting.remove(&id) {
-                    self.insert(schema, id, change);
+                    self.insert(schema, id, &change);
                 }
             }
         }
@@ -87,100 +94,167 @@ impl Section {
         change.deps.iter().all(|dep| self.graph.contains(dep))
     }
 
-    fn insert(&mut self, schema: Option<SectionSchema>, id: ChangeId, change: SectionChange) -> ApplyOutcome {
-        let ops = weight(&change.ops);
-        let outcome = match self.exceeds_limits(&change.deps, &change.ops) {
-            Some(reason) => Outcome::Quarantined(reason),
-            None => match self.derive(schema, id, &change) {
-                Some(hash) => Outcome::Derived(hash),
-                None => Outcome::Quarantined(QuarantineReason::Underivable),
-            },
+    fn insert(&mut self, schema: Option<SectionSchema>, id: ChangeId, change: &SectionChange) -> ApplyOutcome {
+        let (mut node, assignments) = self.node_of(schema, id, change);
+        node.quarantine = match self.graph.admit(&node, ends(&change.ops)) {
+            Some(usage) => {
+                node.usage = usage;
+                self.write(&mut node, &assignments).err()
+            }
+            None => Some(QuarantineReason::SectionFull),
         };
-        let is_newer = change.ops.iter().any(|op| matches!(effect_of(schema, change.kind, op), Effect::Newer));
+        if !node.is_applied() {
+            (node.writes, node.seen) = (Vec::new(), Vec::new());
+            node.usage = self.graph.usage_after_quarantined(&node);
+        }
+        let outcome = node.quarantine.map_or(ApplyOutcome::Applied, ApplyOutcome::Quarantined);
+        self.graph.nodes.push(node);
+        outcome
+    }
+
+    /// Returns whether a change whose dependencies are present stays within the section limits.
+    pub(crate) fn admits(&self, schema: Option<SectionSchema>, change: &SectionChange) -> bool {
+        let (node, _) = self.node_of(schema, ChangeId([0; 16]), change);
+        self.graph.admit(&node, ends(&change.ops)).is_some()
+    }
+
+    /// Builds the graph node of a change, with its writes sorted by key hash.
+    fn node_of<'a>(
+        &self,
+        schema: Option<SectionSchema>,
+        id: ChangeId,
+        change: &'a SectionChange,
+    ) -> (Node, Assignments<'a>) {
+        let (mut assignments, mut is_newer) = (BTreeMap::<KeyHash, _>::new(), false);
+        for op in &change.ops {
+            match effect_of(schema, change.kind, op) {
+                Effect::Put(field, value) => drop(assignments.insert(field.hash(), (field, Some(value)))),
+                Effect::Delete(field) => drop(assignments.insert(field.hash(), (field, None))),
+                Effect::Ignored => {}
+                Effect::Newer => is_newer = true,
+            }
+        }
+        let is_create = change.kind == ChangeKind::Create;
+        let is_baseline = is_create || change.source == Source::Import;
+        let writes = assignments.iter().map(|(key, (field, value))| Write {
+            key: *key,
+            bytes: value.map_or(0, |value| field.size_with(value)),
+            digest: value.filter(|_| is_baseline).and_then(digest),
+            is_live: value.is_some(),
+        });
+        let deps: Vec<usize> = change.deps.iter().filter_map(|dep| self.graph.find(dep)).collect();
         let node = Node {
+            id,
             author: change.author,
-            origin: change.origin,
+            actor: ActorId::derive(&change.origin, change.seen.series),
             hlc: change.hlc,
-            deps: change.deps,
-            weight: u32::try_from(ops).unwrap_or(u32::MAX),
-            is_create: change.kind == ChangeKind::Create,
+            depth: self.graph.depth_after(&deps),
+            deps,
+            seen: change.seen.actors.clone(),
+            writes: writes.collect(),
+            usage: Usage::default(),
             source: change.source,
+            source_time: SourceState::in_ops(&change.ops).and_then(|state| state.modified_at),
+            is_create,
+            is_baseline,
             is_newer,
             status: assigned_status(schema, &change.ops),
             label: assigned_label(schema, change.kind, &change.ops),
-            outcome,
+            quarantine: None,
         };
-        self.graph.insert(id, node);
-        match outcome {
-            Outcome::Derived(_) => ApplyOutcome::Applied,
-            Outcome::Quarantined(reason) => ApplyOutcome::Quarantined(reason),
-        }
+        (node, assignments.into_values().collect())
     }
 
-    /// Returns why a change would exceed the section limits, or `None` if it fits.
+    /// Removes the values that the new change `node` replaces, and stores those of its own that nothing has replaced.
     ///
-    /// The limits apply to the change's causal history instead of the whole section, so that all replicas reach the
-    /// same verdict.
-    pub(crate) fn exceeds_limits(&self, deps: &[ChangeId], ops: &[Op]) -> Option<QuarantineReason> {
-        let bytes = weight(ops);
-        let fits = |count: usize, weight: usize| {
-            let reserve = if only_status(ops) { SECTION_RESERVE_CHANGES } else { 0 };
-            let in_count = count < SECTION_CHANGES_MAX + reserve;
-            let in_weight = weight + bytes <= SECTION_BYTES_MAX || bytes <= SECTION_RESERVE_CHANGE_BYTES;
-            in_count && in_weight
-        };
-        // The causal history is a subset of the section, so skip the traversal if the change fits the whole section.
-        let whole = self.graph.extent();
-        if fits(whole.count, whole.weight) {
-            return None;
+    /// On failure, the section is unchanged.
+    fn write(&mut self, node: &mut Node, assignments: &Assignments<'_>) -> Result<(), QuarantineReason> {
+        let (past, future) = (self.graph.past(&node.deps, &node.seen), self.graph.future(node));
+        let (mut replaced, mut deleted, mut freed_bytes, mut live_bytes) = (Vec::new(), Vec::new(), 0, 0);
+        for (index, other) in self.graph.nodes.iter().enumerate() {
+            let wins = !future[index] && deletion_wins(node, other);
+            let loses = !past[index] && deletion_wins(other, node);
+            for (position, old) in other.writes.iter().enumerate() {
+                live_bytes += if old.is_live { old.bytes as usize } else { 0 };
+                if !(old.is_live || future[index] || loses) {
+                    continue;
+                }
+                let Ok(own) = node.writes.binary_search_by_key(&old.key, |write| write.key) else { continue };
+                let (field, value) = assignments[own];
+                if old.is_live && (past[index] || (wins && value.is_none())) {
+                    replaced.push((index, position));
+                    deleted.push((field, index));
+                    freed_bytes += old.bytes as usize;
+                }
+                node.writes[own].is_live &= !(future[index] || (loses && old.bytes == 0));
+            }
         }
-        let past = self.graph.extent_of_past(deps);
-        (!fits(past.count, past.weight)).then_some(QuarantineReason::SectionFull)
+        let live = assignments.iter().zip(&node.writes).filter(|(_, write)| write.is_live);
+        let index = self.graph.nodes.len();
+        let added: Vec<_> = live.filter_map(|((field, value), _)| Some(((*field, index), (*value)?))).collect();
+        if !(added.is_empty() && deleted.is_empty()) {
+            // The update works on a copy, because Automerge may panic and leave a document partly modified.
+            let updated = catch_unwind(AssertUnwindSafe(|| {
+                #[cfg(test)]
+                provoke_panic(assignments);
+                self.document.updated(&deleted, &added, freed_bytes, live_bytes)
+            }));
+            self.document = updated.ok().and_then(Result::ok).ok_or(QuarantineReason::Underivable)?;
+        }
+        for (index, position) in replaced {
+            self.graph.nodes[index].writes[position].is_live = false;
+        }
+        Ok(())
     }
 
-    /// Derives and applies the Automerge change. Returns `None` on failure, leaving the section unchanged.
-    ///
-    /// The change is applied to a copy, because Automerge may panic and leave a document partly modified.
-    fn derive(&mut self, schema: Option<SectionSchema>, id: ChangeId, change: &SectionChange) -> Option<DerivedHash> {
-        let deps = self.graph.derived_deps(&change.deps);
-        let writes: Vec<Write<'_>> = change
-            .ops
-            .iter()
-            .filter_map(|op| match effect_of(schema, change.kind, op) {
-                Effect::Put(field, value) => Some(Write::Put(field, value)),
-                Effect::Delete(field) => Some(Write::Delete(field)),
-                Effect::Ignored | Effect::Newer => None,
-            })
-            .collect();
-        let mut copy = self.document.clone();
-        let derived = catch_unwind(AssertUnwindSafe(move || {
-            #[cfg(test)]
-            provoke_panic(change);
-            copy.derive(id, &deps, &writes).map(|hash| (copy, hash))
-        }));
-        let (document, hash) = derived.ok()?.ok()?;
-        self.document = document;
-        Some(hash)
-    }
-
-    /// Returns the dependencies for a new edit: all heads, or the newest [`CHANGE_DEPS_MAX`] of them.
-    pub(crate) fn deps_for_edit(&self) -> Vec<ChangeId> {
-        let mut heads: Vec<(Hlc, ChangeId)> =
-            self.graph.heads().iter().filter_map(|id| Some((self.graph.node(id)?.hlc, *id))).collect();
+    /// Returns the sorted ids of the newest [`CHANGE_DEPS_MAX`] of `heads`.
+    pub(crate) fn newest_deps<'a>(heads: impl Iterator<Item = &'a Node>) -> Vec<ChangeId> {
+        let mut heads: Vec<(Hlc, ChangeId)> = heads.map(|head| (head.hlc, head.id)).collect();
         heads.sort_unstable_by(|a, b| b.cmp(a));
         heads.truncate(CHANGE_DEPS_MAX);
         let mut deps: Vec<ChangeId> = heads.into_iter().map(|(_, id)| id).collect();
         deps.sort_unstable();
         deps
     }
+
+    /// Returns the dependencies of a new edit by `editor`, which are its own member's latest changes, and what it has
+    /// seen of other members. `is_shared` states whether other members may write the section.
+    pub(crate) fn context_for_edit(&self, editor: Editor, is_shared: bool) -> (Vec<ChangeId>, Seen) {
+        let graph = &self.graph;
+        let heads = graph.member_heads().into_iter().map(|head| &graph.nodes[head]);
+        let deps = Section::newest_deps(heads.filter(|head| head.author == editor.member));
+        if !is_shared {
+            return (deps, Seen::default());
+        }
+        let indexes: Vec<usize> = deps.iter().filter_map(|dep| graph.find(dep)).collect();
+        let inherited = join(graph.marked(&graph.ancestors(&indexes)).flat_map(|node| &node.seen).copied());
+        let unseen = graph.nodes.iter().filter(|node| node.author != editor.member && !node.is_in(&inherited));
+        let actors = join(unseen.map(|node| (node.actor, node.depth))).into_iter().take(CHANGE_SEEN_MAX).collect();
+        // A malicious co-writer can claim to have seen changes that do not exist yet. Avoid the actors that it names.
+        let (claimed, depth) =
+            (join(graph.nodes.iter().flat_map(|node| &node.seen).copied()), graph.depth_after(&indexes));
+        let mut series = editor.incarnation.0;
+        while claimed.get(&ActorId::derive(&editor.node, series)).is_some_and(|seen| *seen >= depth) {
+            series = series.wrapping_add(1);
+        }
+        (deps, Seen { series, actors })
+    }
+}
+
+/// Returns whether a deletion by `deleter` also removes a value that `writer` assigned concurrently.
+///
+/// This is the exception to add-wins: an import restores neither what a person removed, nor what a later version of
+/// its source no longer contains.
+fn deletion_wins(deleter: &Node, writer: &Node) -> bool {
+    let is_later = writer.source_time.is_some() && deleter.source_time > writer.source_time;
+    writer.source.is_automatic() && (is_later || !deleter.source.is_automatic())
 }
 
 /// Simulates an Automerge panic when a change contains a trigger value.
 #[cfg(test)]
-fn provoke_panic(change: &SectionChange) {
-    let is_trigger =
-        |op: &Op| matches!(op, Op::Set { value: vatra_model::Value::Text(text), .. } if text == "panic, please");
-    assert!(!change.ops.iter().any(is_trigger), "injected panic");
+fn provoke_panic(assignments: &Assignments<'_>) {
+    let is_trigger = |value: &Value| matches!(value, Value::Text(text) if text == "panic, please");
+    assert!(!assignments.iter().filter_map(|(_, value)| *value).any(is_trigger), "injected panic");
 }
 
 #[cfg(test)]

@@ -5,26 +5,26 @@
 
 mod bytes;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use thiserror::Error;
-use vatra_model::change::{Change, Create, Edit, IdSource, RecordKind, Source};
+use vatra_model::change::{ActorId, Change, Edit, IdSource, RecordKind, Source};
 use vatra_model::exercise::Exercise;
 use vatra_model::limits::PENDING_CHANGES_MAX;
 use vatra_model::schema::enums::{AlertStatus, Tlp};
-use vatra_model::{Audience, ChangeId, MemberCode, NodeKey, RecordId, SectionId};
+use vatra_model::{Audience, ChangeId, Hlc, MemberCode, NodeKey, RecordId, SectionId, WallMs};
 
 use crate::authority::Identity;
+use crate::budget::Usage;
 use crate::document::Document;
-use crate::effect::ChangeKind;
-use crate::graph::{Graph, Node, Outcome};
+use crate::graph::{Graph, Node, Write};
 use crate::record::{QuarantineReason, Record};
 use crate::section::{Section, SectionChange};
 use crate::snapshot::bytes::{Reader, Writer};
 
 /// Snapshot version. Increment it when the layout, the schema or the Automerge version changes.
-const VERSION: u8 = 3;
+const VERSION: u8 = 4;
 
 /// Failure to load a snapshot.
 ///
@@ -108,7 +108,7 @@ fn load(saved: &[u8]) -> Result<Record, LoadError> {
     };
     let mut sections = BTreeMap::new();
     for _ in 0..r.count()? {
-        let (section_id, section) = read_section(&mut r, id)?;
+        let (section_id, section) = read_section(&mut r)?;
         sections.insert(section_id, section);
     }
     r.end()?;
@@ -156,30 +156,16 @@ fn read_member(r: &mut Reader<'_>) -> Result<MemberCode, LoadError> {
     r.text()?.parse().map_err(|_| corrupt("invalid member code"))
 }
 
-/// Placeholder for the genesis hash of a document that is omitted from the snapshot.
-const NO_DOCUMENT: [u8; 32] = [0; 32];
-
 fn write_section(w: &mut Writer, record: RecordId, id: SectionId, section: &Section) {
     match id {
         SectionId::Core => w.text(""),
         SectionId::Response(member) => w.text(member.as_str()),
     }
-    // Omit an empty document, because recreating it is cheaper than loading it.
-    if section.graph.applied().next().is_some() {
-        w.raw(&section.document.genesis_hash());
-        w.blob(&section.document.save());
-    } else {
-        w.raw(&NO_DOCUMENT);
-    }
-    let origins: BTreeSet<NodeKey> = section.graph.iter().map(|(_, node)| node.origin).collect();
-    let origins: Vec<NodeKey> = origins.into_iter().collect();
-    w.count(origins.len());
-    for origin in &origins {
-        w.raw(&origin.0);
-    }
-    w.count(section.graph.extent().count);
-    for (id, node) in section.graph.iter() {
-        write_node(w, &origins, id, node);
+    w.count(section.document.garbage_bytes);
+    w.blob(&section.document.save());
+    w.count(section.graph.nodes.len());
+    for index in 0..section.graph.nodes.len() {
+        write_node(w, &section.graph, index);
     }
     w.count(section.waiting.len());
     for (change_id, body) in &section.waiting {
@@ -187,26 +173,17 @@ fn write_section(w: &mut Writer, record: RecordId, id: SectionId, section: &Sect
     }
 }
 
-fn read_section(r: &mut Reader<'_>, record: RecordId) -> Result<(SectionId, Section), LoadError> {
+fn read_section(r: &mut Reader<'_>) -> Result<(SectionId, Section), LoadError> {
     let id = match r.text()? {
         "" => SectionId::Core,
         member => SectionId::Response(member.parse().map_err(|_| corrupt("invalid section"))?),
     };
-    let document = match r.array()? {
-        NO_DOCUMENT => Document::genesis(record, id),
-        genesis => Document::load(genesis, r.blob()?).map_err(|_| corrupt("invalid document"))?,
-    };
-    let mut origins = Vec::new();
-    for _ in 0..r.count()? {
-        origins.push(NodeKey(r.array()?));
-    }
+    let garbage_bytes = r.count()?;
+    let document = Document::load(r.blob()?, garbage_bytes).map_err(|_| corrupt("invalid document"))?;
     let mut graph = Graph::default();
     for _ in 0..r.count()? {
-        let (change_id, node) = read_node(r, &origins)?;
-        if graph.contains(&change_id) || !node.deps.iter().all(|dep| graph.contains(dep)) {
-            return Err(corrupt("changes are not in causal order"));
-        }
-        graph.insert(change_id, node);
+        let node = read_node(r, &graph)?;
+        graph.nodes.push(node);
     }
     let mut waiting = BTreeMap::new();
     for _ in 0..r.count()?.min(PENDING_CHANGES_MAX + 1) {
@@ -216,43 +193,55 @@ fn read_section(r: &mut Reader<'_>, record: RecordId) -> Result<(SectionId, Sect
     Ok((id, Section { document, graph, waiting }))
 }
 
-const FLAG_CREATE: u8 = 1;
-const FLAG_NEWER: u8 = 2;
 /// Code for a change that sets no status, or no label. No `AlertStatus` or `Tlp` has this number.
 const UNSET: u8 = u8::MAX;
 
-fn write_node(w: &mut Writer, origins: &[NodeKey], id: &ChangeId, node: &Node) {
-    w.raw(&id.0);
-    w.text(node.author.as_str());
-    w.count(origins.binary_search(&node.origin).expect("the origin table was built from these nodes"));
+/// Writes one node. A long history consists mostly of these, so the encoding is compact.
+fn write_node(w: &mut Writer, graph: &Graph, index: usize) {
+    let node = &graph.nodes[index];
+    let previous = graph.nodes[..index].last();
+    let is_new_actor = previous.is_none_or(|previous| (previous.author, previous.actor) != (node.author, node.actor));
+    let is_full = node.quarantine == Some(QuarantineReason::SectionFull);
+    let is_underivable = node.quarantine == Some(QuarantineReason::Underivable);
+    let has_time = node.source_time.is_some();
+    w.flags([is_new_actor, has_time, node.is_create, node.is_baseline, node.is_newer, is_full, is_underivable]);
+    if is_new_actor {
+        w.text(node.author.as_str());
+        w.u64(node.actor.0);
+    }
+    node.source_time.iter().for_each(|time| w.u64(time.0));
+    w.raw(&node.id.0);
     w.u64(node.hlc.0);
-    write_deps(w, &node.deps);
-    w.u64(u64::from(node.weight));
-    let create = if node.is_create { FLAG_CREATE } else { 0 };
-    let newer = if node.is_newer { FLAG_NEWER } else { 0 };
-    w.u8(create | newer);
     w.u8(node.source as u8);
     w.u8(node.status.map_or(UNSET, |status| status as u8));
     w.u8(node.label.map_or(UNSET, |label| label as u8));
-    match node.outcome {
-        Outcome::Derived(hash) => {
-            w.u8(0);
-            w.raw(&hash);
-        }
-        Outcome::Quarantined(QuarantineReason::SectionFull) => w.u8(1),
-        Outcome::Quarantined(QuarantineReason::Underivable) => w.u8(2),
+    w.count(node.usage.bytes);
+    w.count(node.usage.history);
+    w.count(node.deps.len());
+    node.deps.iter().for_each(|dep| w.count(index - 1 - dep));
+    w.count(node.seen.len());
+    for (actor, depth) in &node.seen {
+        w.u64(actor.0);
+        w.u32(*depth);
+    }
+    w.count(node.writes.len());
+    for write in &node.writes {
+        w.flags([write.is_live, write.digest.is_some()]);
+        w.raw(&write.key.to_le_bytes());
+        w.u32(write.bytes);
+        write.digest.iter().for_each(|digest| w.u64(*digest));
     }
 }
 
-fn read_node(r: &mut Reader<'_>, origins: &[NodeKey]) -> Result<(ChangeId, Node), LoadError> {
-    let id = ChangeId(r.array()?);
-    let author = read_member(r)?;
-    let origin = *origins.get(r.count()?).ok_or(corrupt("invalid origin"))?;
-    let hlc = vatra_model::Hlc(r.u64()?);
-    let deps = read_deps(r)?;
-    let weight = u32::try_from(r.u64()?).map_err(|_| corrupt("invalid weight"))?;
-    let flags = r.u8()?;
-    let source = Source::from_number(r.u8()?.into());
+/// Reads the node that follows those in `graph`.
+fn read_node(r: &mut Reader<'_>, graph: &Graph) -> Result<Node, LoadError> {
+    let [is_new_actor, has_time, is_create, is_baseline, is_newer, is_full, is_underivable] = r.flags()?;
+    let (author, actor) = match graph.nodes.last().filter(|_| !is_new_actor) {
+        Some(previous) => (previous.author, previous.actor),
+        None => (read_member(r)?, ActorId(r.u64()?)),
+    };
+    let source_time = has_time.then(|| r.u64()).transpose()?.map(WallMs);
+    let (id, hlc, source) = (ChangeId(r.array()?), Hlc(r.u64()?), Source::from_number(r.u8()?.into()));
     let status = match r.u8()? {
         UNSET => None,
         number => Some(*AlertStatus::ALL.get(usize::from(number)).ok_or(corrupt("invalid status"))?),
@@ -261,29 +250,39 @@ fn read_node(r: &mut Reader<'_>, origins: &[NodeKey]) -> Result<(ChangeId, Node)
         UNSET => None,
         number => Some(*Tlp::ALL.get(usize::from(number)).ok_or(corrupt("invalid label"))?),
     };
-    let outcome = match r.u8()? {
-        0 => Outcome::Derived(r.array()?),
-        1 => Outcome::Quarantined(QuarantineReason::SectionFull),
-        2 => Outcome::Quarantined(QuarantineReason::Underivable),
-        _ => return Err(corrupt("invalid outcome")),
-    };
-    let (is_create, is_newer) = (flags & FLAG_CREATE != 0, flags & FLAG_NEWER != 0);
-    Ok((id, Node { author, origin, hlc, deps, weight, is_create, source, is_newer, status, label, outcome }))
-}
-
-fn write_deps(w: &mut Writer, deps: &[ChangeId]) {
-    w.count(deps.len());
-    for dep in deps {
-        w.raw(&dep.0);
-    }
-}
-
-fn read_deps(r: &mut Reader<'_>) -> Result<Vec<ChangeId>, LoadError> {
-    let mut deps = Vec::new();
-    for _ in 0..r.count()? {
-        deps.push(ChangeId(r.array()?));
-    }
-    Ok(deps)
+    let usage = Usage { bytes: r.count()?, history: r.count()? };
+    let deps = r.list(|r| {
+        let distance = r.count()?.saturating_add(1);
+        graph.nodes.len().checked_sub(distance).ok_or(corrupt("changes are not in causal order"))
+    })?;
+    let seen = r.list(|r| Ok((ActorId(r.u64()?), r.u32()?)))?;
+    let writes = r.list(|r| {
+        let [is_live, has_digest] = r.flags()?;
+        let (key, bytes) = (u128::from_le_bytes(r.array()?), r.u32()?);
+        Ok(Write { key, bytes, digest: has_digest.then(|| r.u64()).transpose()?, is_live })
+    })?;
+    let quarantine =
+        is_full.then_some(QuarantineReason::SectionFull).or(is_underivable.then_some(QuarantineReason::Underivable));
+    let depth = graph.depth_after(&deps);
+    Ok(Node {
+        id,
+        author,
+        actor,
+        hlc,
+        deps,
+        depth,
+        seen,
+        writes,
+        usage,
+        source,
+        source_time,
+        is_create,
+        is_baseline,
+        is_newer,
+        status,
+        label,
+        quarantine,
+    })
 }
 
 /// Writes a buffered change as an encoded edit. Creates have no dependencies and are never buffered.
@@ -292,22 +291,17 @@ fn write_waiting(w: &mut Writer, record: RecordId, section: SectionId, id: &Chan
     w.text(body.author.as_str());
     w.raw(&body.origin.0);
     w.u64(body.hlc.0);
-    let edit =
-        Edit { record, section, deps: body.deps.clone(), ops: body.ops.clone(), source: body.source, audience: None };
-    w.blob(&Change::Edit(edit).encode());
+    let SectionChange { deps, seen, ops, source, .. } = body.clone();
+    w.blob(&Change::Edit(Edit { record, section, deps, seen, ops, source, audience: None }).encode());
 }
 
 fn read_waiting(r: &mut Reader<'_>) -> Result<(ChangeId, SectionChange), LoadError> {
     let id = ChangeId(r.array()?);
     let author = read_member(r)?;
     let origin = NodeKey(r.array()?);
-    let hlc = vatra_model::Hlc(r.u64()?);
-    match Change::decode(r.blob()?).map_err(|_| corrupt("invalid buffered change"))? {
-        Change::Edit(Edit { deps, ops, source, .. }) => {
-            Ok((id, SectionChange { author, origin, hlc, deps, ops, kind: ChangeKind::Edit, source }))
-        }
-        Change::Create(Create { .. }) | Change::Open(_) | Change::Unknown { .. } => {
-            Err(corrupt("invalid buffered change"))
-        }
+    let hlc = Hlc(r.u64()?);
+    match Change::decode(r.blob()?) {
+        Ok(Change::Edit(edit)) => Ok((id, SectionChange::of_edit(author, origin, hlc, edit))),
+        _ => Err(corrupt("invalid buffered change")),
     }
 }

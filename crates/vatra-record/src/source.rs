@@ -7,7 +7,9 @@ use vatra_model::SectionId;
 use vatra_model::change::{ISSUED_AT, MODIFIED_AT, Op, SERIAL, TLP, Value};
 use vatra_model::schema::{Join, Rule, SectionSchema, SetJoin};
 
-use crate::effect::{ChangeKind, Effect, FieldKey, assigned_label, effect_of};
+use crate::effect::{ChangeKind, Effect, FieldKey, KeyHash, assigned_label, digest, effect_of};
+use crate::graph::Node;
+use crate::project::{Cell, cells};
 use crate::record::Record;
 
 /// Result of merging a new version from the source into a record.
@@ -25,16 +27,19 @@ type State<'a> = BTreeMap<FieldKey<'a>, &'a Value>;
 impl Record {
     /// Performs a field-by-field three-way merge of the previous source version, the new one and the current record.
     ///
-    /// `before` contains the operations of all earlier imports, oldest first. `now` contains the operations of a create
-    /// for the new version. If `is_partial` is set, set elements that are absent from `now` are kept.
+    /// The previous version is known from the hashes in the causal graph. `now` contains the operations of a create for
+    /// the new version. If `is_partial` is set, set elements that are absent from `now` are kept.
     ///
     /// The label is not merged in this way: the stricter of the source's label and the current one applies.
     #[must_use]
-    pub fn source_changes(&self, before: &[Op], now: &[Op], is_partial: bool) -> SourceChanges {
+    pub fn source_changes(&self, now: &[Op], is_partial: bool) -> SourceChanges {
         let mut changes = SourceChanges::default();
         let schema = self.identity.as_ref().and_then(|identity| SectionSchema::of(identity.kind, SectionId::Core));
         let (Some(schema), Some(core)) = (schema, self.sections.get(&SectionId::Core)) else { return changes };
-        let [old_label, new_label] = [before, now].map(|ops| assigned_label(Some(schema), ChangeKind::Create, ops));
+        let mut imports: Vec<&Node> = core.graph.applied().filter(|node| node.is_baseline).collect();
+        imports.sort_by_key(|node| (node.depth, node.source_time, node.hlc, node.id));
+        let old_label = imports.iter().rev().find_map(|node| node.label);
+        let new_label = assigned_label(Some(schema), ChangeKind::Create, now);
         if new_label > core.graph.label() {
             changes.ops.extend(
                 new_label.map(|label| Op::Set { field: TLP.to_owned(), value: Value::Text(label.to_string()) }),
@@ -42,27 +47,31 @@ impl Record {
         } else if new_label < core.graph.label() && new_label != old_label {
             changes.kept.insert(TLP.to_owned());
         }
-        let (before, now) = (state(schema, before), state(schema, now));
-        let cells = core.document.cells();
-        let mut local: BTreeMap<FieldKey<'_>, Vec<&Value>> = BTreeMap::new();
-        for cell in &cells {
-            local.entry(FieldKey::from_key(&cell.key)).or_default().push(&cell.value);
-        }
-        let fields: BTreeSet<FieldKey<'_>> = before.keys().chain(now.keys()).copied().collect();
+        let mut before: BTreeMap<KeyHash, Option<u64>> = BTreeMap::new();
+        before.extend(imports.iter().flat_map(|node| &node.writes).map(|write| (write.key, write.digest)));
+        let (now, owned) = (state(schema, now), core.document.cells());
+        let cells = cells(core, &owned);
+        let local: BTreeMap<FieldKey<'_>, &[Cell<'_>]> =
+            cells.chunk_by(|a, b| a.field == b.field).map(|group| (group[0].field, group)).collect();
+        let fields: BTreeSet<FieldKey<'_>> = local.keys().chain(now.keys()).copied().collect();
         for field in fields.into_iter().filter(|field| is_source_controlled(schema, field)) {
-            let (old, new) = (before.get(&field).copied(), now.get(&field).copied());
+            let (values, value) = (local.get(&field).copied().unwrap_or_default(), now.get(&field).copied());
+            let old = match values {
+                // After concurrent imports, the value that is shown is the one to compare with.
+                [cell] if cell.is_automatic => digest(cell.value),
+                _ => before.get(&field.hash()).copied().flatten(),
+            };
+            let new = value.and_then(digest);
             let keep_if_absent = is_grow_only(schema, &field) || (is_partial && field.element.is_some());
             if old == new || (new.is_none() && keep_if_absent) {
                 continue;
             }
-            let values = local.get(&field).map(Vec::as_slice).unwrap_or_default();
-            let local_equals = |wanted: Option<&Value>| match wanted {
-                Some(wanted) => !values.is_empty() && values.iter().all(|value| *value == wanted),
-                None => values.iter().all(|value| **value == Value::Null),
+            let local_equals = |wanted: Option<u64>| {
+                (wanted.is_none() || !values.is_empty()) && values.iter().all(|cell| digest(cell.value) == wanted)
             };
             // Apply the source's value only if no local edit has diverged from it.
             if local_equals(old) || local_equals(new) {
-                changes.ops.push(op(field, new));
+                changes.ops.push(op(field, value));
             } else {
                 changes.kept.insert(field.name.to_owned());
             }

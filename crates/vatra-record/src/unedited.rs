@@ -22,9 +22,12 @@ pub fn view_of_create(record: RecordId, id: ChangeId, author: MemberCode, hlc: H
     let mut is_newer = false;
     let mut cells: Vec<Cell<'_>> = Vec::with_capacity(create.ops.len());
     let mut repeats = false;
+    let is_automatic = create.source.is_automatic();
     for op in &create.ops {
         match effect_of(schema, ChangeKind::Create, op) {
-            Effect::Put(field, value) => cells.push(Cell { field, value, hlc, writer: id }),
+            Effect::Put(field, value) => {
+                cells.push(Cell { field, value, hlc, writer: id, is_automatic, source_time: None })
+            }
             Effect::Delete(field) => cells.retain(|cell| cell.field != field),
             Effect::Ignored => {}
             Effect::Newer => is_newer = true,
@@ -45,6 +48,7 @@ pub fn view_of_create(record: RecordId, id: ChangeId, author: MemberCode, hlc: H
         },
         label: assigned_label(schema, ChangeKind::Create, &create.ops),
         created: hlc,
+        is_linear: true,
     };
     project::assemble(record, &identity, &cells, core, BTreeMap::new())
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use vatra_model::certificate::SignedCertificate;
-use vatra_model::change::Source;
+use vatra_model::change::{Seen, Source};
 use vatra_model::entry::Slot;
 use vatra_model::keys::LABEL_ENTRY;
 use vatra_model::wire::{EntriesFrame, LogDescriptor, Message, Run, RunEntry, WireSlot};
@@ -148,8 +148,15 @@ impl World {
     pub(super) fn send_missing_deps(&mut self, node: usize, hostile: &mut HostileNode) {
         let record = RecordId(hostile.rng.nonce());
         let deps = vec![ChangeId(hostile.rng.nonce())];
-        let edit =
-            Edit { record, section: SectionId::Core, deps, ops: Vec::new(), source: Source::Person, audience: None };
+        let edit = Edit {
+            record,
+            section: SectionId::Core,
+            deps,
+            ops: Vec::new(),
+            source: Source::Person,
+            seen: Seen::default(),
+            audience: None,
+        };
         self.append(node, hostile, vec![Change::Edit(edit).encode()], None);
     }
 
@@ -164,6 +171,7 @@ impl World {
                 deps: deps.unwrap_or_default(),
                 ops: Vec::new(),
                 source: Source::Person,
+                seen: Seen::default(),
                 audience: None,
             };
             self.append(node, hostile, vec![Change::Edit(edit).encode()], None);

@@ -91,17 +91,7 @@ impl Memory {
     fn create(&self, name: Option<String>, fields: Value, event_type: EventType) -> Receipt {
         let mut state = self.state();
         if let Some(id) = name.as_ref().and_then(|name| state.names.get(name)) {
-            let position = state.records[id].created;
-            return Receipt {
-                id: *id,
-                position,
-                log: LogId([9; 16]),
-                seq: Seq(position.0),
-                created: false,
-                changed: false,
-                kept: Vec::new(),
-                without_key: Vec::new(),
-            };
+            return Receipt { changed: false, ..receipt(*id, state.records[id].created) };
         }
         let number = self.next_id.fetch_add(1, Ordering::Relaxed) as u128;
         let id = RecordId(number.to_be_bytes());
@@ -118,16 +108,7 @@ impl Memory {
         state.records.insert(id, Record { view: None.into(), created: position, json: view });
         state.order.push(id);
         self.emit(&mut state, id, event_type);
-        Receipt {
-            id,
-            position,
-            log: LogId([9; 16]),
-            seq: Seq(position.0),
-            created: true,
-            changed: true,
-            kept: Vec::new(),
-            without_key: Vec::new(),
-        }
+        Receipt { created: true, ..receipt(id, position) }
     }
 
     fn edit(&self, id: RecordId, fields: Value, event_type: EventType) -> Result<Receipt, ServiceError> {
@@ -147,16 +128,7 @@ impl Memory {
             }
         }
         let position = self.emit(&mut state, id, event_type);
-        Ok(Receipt {
-            id,
-            position,
-            log: LogId([9; 16]),
-            seq: Seq(position.0),
-            created: false,
-            changed: true,
-            kept: Vec::new(),
-            without_key: Vec::new(),
-        })
+        Ok(receipt(id, position))
     }
 
     fn emit(&self, state: &mut State, id: RecordId, event_type: EventType) -> Position {
@@ -586,4 +558,10 @@ impl Service for Node {
     async fn frontier_file(&self, _: &Caller) -> Result<Vec<u8>, ServiceError> {
         Ok(b"frontier".to_vec())
     }
+}
+
+/// Returns the receipt of an update at `position`.
+fn receipt(id: RecordId, position: Position) -> Receipt {
+    let (log, seq, kept, without_key) = (LogId([9; 16]), Seq(position.0), Vec::new(), Vec::new());
+    Receipt { id, position, log, seq, created: false, changed: true, kept, without_key, limit_used_percent: None }
 }

@@ -8,13 +8,14 @@ use minicbor::data::Type;
 use super::keys::*;
 use super::keys::{KEY_HEAD, KEY_WRAPS};
 use super::{
-    Change, ChangeError, Create, Edit, IdSource, KeyAnnouncement, LogOpen, Op, RecordKind, SectionId, Source, Value,
+    ActorId, Change, ChangeError, Create, Edit, IdSource, KeyAnnouncement, LogOpen, Op, RecordKind, SectionId, Seen,
+    Source, Value,
 };
 use crate::cbor;
 use crate::ids::{ChangeId, Incarnation, LogId, MemberCode, ParseIdError, RecordId};
 use crate::limits::{
-    CHANGE_BYTES_MAX, CHANGE_DEPS_MAX, CHANGE_OPS_MAX, EXTERNAL_ID_BYTES_MAX, FIELD_NAME_BYTES_MAX, RECORD_WRITERS_MAX,
-    SET_KEY_BYTES_MAX,
+    CHANGE_BYTES_MAX, CHANGE_DEPS_MAX, CHANGE_OPS_MAX, CHANGE_SEEN_MAX, EXTERNAL_ID_BYTES_MAX, FIELD_NAME_BYTES_MAX,
+    RECORD_WRITERS_MAX, SET_KEY_BYTES_MAX,
 };
 
 /// Maximum number of top-level keys in a change, including unknown keys.
@@ -32,6 +33,7 @@ pub(super) struct RawChange {
     section: Option<SectionId>,
     deps: Option<Vec<ChangeId>>,
     source: Source,
+    seen: Seen,
     certificate: Option<Vec<u8>>,
     incarnation: Option<Incarnation>,
     predecessors: Vec<(LogId, u64)>,
@@ -79,6 +81,8 @@ impl RawChange {
                 self.section = Some(SectionId::Response(member));
             }
             KEY_DEPS => self.deps = Some(read_deps(d)?),
+            KEY_SERIES => self.seen.series = cbor::unsigned(d, "series")?,
+            KEY_SEEN => self.seen.actors = read_seen(d)?,
             KEY_SOURCE => self.source = Source::from_number(cbor::unsigned(d, "source")?),
             KEY_CERTIFICATE => self.certificate = Some(read_bytes(d, "certificate")?),
             KEY_WRAPS => self.wraps = Some(read_bytes(d, "wraps")?),
@@ -110,6 +114,7 @@ impl RawChange {
                 record: self.record.ok_or(missing("record"))?,
                 section: self.section.unwrap_or(SectionId::Core),
                 deps: self.deps.ok_or(missing("deps"))?,
+                seen: self.seen,
                 ops: self.ops.ok_or(missing("ops"))?,
                 source: self.source,
                 audience: None,
@@ -159,6 +164,16 @@ fn read_deps(d: &mut Decoder<'_>) -> Result<Vec<ChangeId>, ChangeError> {
         deps.push(ChangeId(cbor::fixed(d, "a dep")?));
     }
     sorted(deps, "deps")
+}
+
+fn read_seen(d: &mut Decoder<'_>) -> Result<Vec<(ActorId, u32)>, ChangeError> {
+    let count = cbor::map(d, "seen", CHANGE_SEEN_MAX)?;
+    let mut actors = Vec::with_capacity(count);
+    for _ in 0..count {
+        let actor = ActorId(cbor::unsigned(d, "an actor")?);
+        actors.push((actor, d.u32().map_err(|_| ChangeError::Malformed { what: "a depth" })?));
+    }
+    if actors.is_sorted_by(|a, b| a.0 < b.0) { Ok(actors) } else { Err(ChangeError::Unsorted { what: "seen" }) }
 }
 
 fn sorted<T: Ord>(items: Vec<T>, what: &'static str) -> Result<Vec<T>, ChangeError> {

@@ -30,7 +30,8 @@ pub(super) fn encode_edit(e: &mut Writer<'_>, edit: &Edit, token_name: Option<&s
         SectionId::Core => None,
         SectionId::Response(member) => Some(member),
     };
-    let optional = count(&[section.is_some(), token_name.is_some(), edit.source.is_automatic()]);
+    let (has_series, has_seen) = (edit.seen.series != 0, !edit.seen.actors.is_empty());
+    let optional = count(&[section.is_some(), token_name.is_some(), edit.source.is_automatic(), has_series, has_seen]);
     e.map(4 + optional)?.u64(KEY_TYPE)?.u64(TYPE_EDIT)?;
     e.u64(KEY_RECORD)?.bytes(&edit.record.0)?;
     if let Some(member) = section {
@@ -42,7 +43,17 @@ pub(super) fn encode_edit(e: &mut Writer<'_>, edit: &Edit, token_name: Option<&s
     }
     encode_ops(e, &edit.ops)?;
     encode_token_name(e, token_name)?;
-    encode_source(e, edit.source)
+    encode_source(e, edit.source)?;
+    if has_series {
+        e.u64(KEY_SERIES)?.u64(edit.seen.series)?;
+    }
+    if has_seen {
+        e.u64(KEY_SEEN)?.map(edit.seen.actors.len() as u64)?;
+        for (actor, depth) in &edit.seen.actors {
+            e.u64(actor.0)?.u32(*depth)?;
+        }
+    }
+    Ok(())
 }
 
 /// Counts the optional keys that are present.

@@ -21,6 +21,8 @@ pub(super) const KEY_WRAPS: u64 = 13;
 pub(super) const KEY_HEAD: u64 = 14;
 pub(super) const KEY_TOKEN_NAME: u64 = 15;
 pub(super) const KEY_SOURCE: u64 = 23;
+pub(super) const KEY_SERIES: u64 = 24;
+pub(super) const KEY_SEEN: u64 = 25;
 
 pub(super) const OP_SET: u64 = 1;
 pub(super) const OP_ADD: u64 = 2;

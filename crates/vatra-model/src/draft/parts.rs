@@ -8,11 +8,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::audience::Audience;
-use crate::change::{Change, Create, Edit, Op, RecordKind, SectionId, Source, Value, record_id};
+use crate::change::{Change, Create, Edit, Op, RecordKind, SectionId, Seen, Source, Value, record_id};
 use crate::draft::ops::{CHANGE_OPS_BYTES, OPS_MAX, Ops, check_fit, op_bytes, split_batches};
 use crate::draft::{DraftError, SetPatch};
 use crate::ids::{MemberCode, RecordId};
-use crate::limits::{CHANGE_DEPS_MAX, SECTION_BYTES_MAX, SECTION_CHANGES_MAX};
+use crate::limits::{CHANGE_DEPS_MAX, SECTION_BYTES_MAX, SECTION_HISTORY_MAX};
 use crate::part::{PartName, PartRef};
 use crate::schema::alert_elements::{Indicator, Keyed, write_element};
 use crate::schema::{INDICATORS_FIRST, INDICATORS_MAX, INDICATORS_TOTAL_MAX, PARTS_MAX, check};
@@ -27,6 +27,8 @@ const PARTS: &str = "parts";
 const SOURCE_STATES: &str = "source_states";
 /// Bytes reserved in the core of a new alert for the references to its parts.
 const PARTS_BYTES: usize = 8 * PARTS_MAX;
+/// Length of history that a part keeps free for what the node adds to its edits.
+const PART_HISTORY_RESERVE: usize = 4096;
 
 /// The creates that make up a new alert. All must be written, starting with the alert.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -54,10 +56,10 @@ pub struct AlertChanges {
 pub struct StoredPart {
     /// Current view of the part.
     pub view: PartView,
-    /// Total size of the part's changes in bytes.
+    /// Size of the part's content in bytes, as counted towards [`SECTION_BYTES_MAX`].
     pub bytes: usize,
-    /// Number of changes applied to the part.
-    pub changes: usize,
+    /// Length of the part's history, as counted towards [`SECTION_HISTORY_MAX`].
+    pub history: usize,
 }
 
 impl StoredPart {
@@ -65,7 +67,7 @@ impl StoredPart {
     #[must_use]
     pub fn unedited(view: PartView) -> StoredPart {
         let bytes = view.indicators.iter().map(|indicator| op_bytes(&add_op(indicator))).sum();
-        StoredPart { view, bytes, changes: 1 }
+        StoredPart { history: 1 + view.indicators.len(), view, bytes }
     }
 }
 
@@ -110,12 +112,12 @@ fn new_parts(
     writers: &[MemberCode],
     audience: Option<&Audience>,
     alert: RecordId,
-    counts: &mut Vec<u32>,
+    counts: &mut Vec<Option<u32>>,
     indicators: Vec<Op>,
 ) -> Result<Vec<Create>, DraftError> {
     let mut parts = Vec::new();
     for ops in split_batches(indicators, INDICATORS_MAX) {
-        counts.push(count_of(ops.len()));
+        counts.push(Some(count_of(ops.len())));
         let number = u16::try_from(counts.len()).ok().filter(|number| usize::from(*number) <= PARTS_MAX);
         let Some(number) = number else {
             let problem = format!("need more than the maximum of {PARTS_MAX} parts per alert");
@@ -135,7 +137,7 @@ fn new_parts(
     Ok(parts)
 }
 
-fn part_counts_op(owner: MemberCode, counts: &[u32]) -> Op {
+fn part_counts_op(owner: MemberCode, counts: &[Option<u32>]) -> Op {
     let value = Value::Text(write_element(&counts));
     Op::Add { set: PARTS.to_owned(), key: owner.to_string(), value }
 }
@@ -158,6 +160,8 @@ struct Shard<'a> {
     bytes: usize,
     /// Whether the part is retired, so that its content no longer counts.
     is_retired: bool,
+    /// Whether the patch may store indicators here. A co-writer could erase its part, so others only remove from it.
+    is_writable: bool,
 }
 
 impl<'a> Shard<'a> {
@@ -167,7 +171,7 @@ impl<'a> Shard<'a> {
             None => indicators.iter().map(|indicator| op_bytes(&add_op(indicator))).sum(),
         };
         let indicators = indicators.iter().map(|indicator| (indicator.iid.as_str(), indicator)).collect();
-        Shard { part, indicators, ops: Vec::new(), bytes, is_retired: false }
+        Shard { part, indicators, ops: Vec::new(), bytes, is_retired: false, is_writable: true }
     }
 
     fn push(&mut self, op: Op) {
@@ -193,8 +197,9 @@ impl<'a> Shard<'a> {
         match &self.part {
             None => self.bytes + more <= CHANGE_OPS_BYTES,
             Some((_, stored)) => {
-                let changes = stored.changes + 1 + self.ops.len() / INDICATORS_MAX;
-                self.bytes + more <= SECTION_BYTES_MAX && changes < SECTION_CHANGES_MAX
+                // Leave room for the source state and the version vector, which the node adds to each edit.
+                self.bytes + more + CHANGE_OPS_BYTES <= SECTION_BYTES_MAX
+                    && stored.history + self.ops.len() + PART_HISTORY_RESERVE <= SECTION_HISTORY_MAX
             }
         }
     }
@@ -217,7 +222,9 @@ pub(super) fn patch_indicators(
     let mut shards = vec![Shard::new(None, &alert.indicators)];
     for part in &referenced {
         let found = stored.iter().find(|stored| stored.view.id == part.id);
-        shards.extend(found.map(|stored| Shard::new(Some((*part, stored)), &stored.view.indicators)));
+        let is_writable = part.owner == member || part.owner == alert.owner;
+        let shard = found.map(|stored| Shard::new(Some((*part, stored)), &stored.view.indicators));
+        shards.extend(shard.map(|shard| Shard { is_writable, ..shard }));
     }
     let mut counts = alert.parts.clone();
     let mut touched = BTreeSet::new();
@@ -233,8 +240,8 @@ pub(super) fn patch_indicators(
     let mut new = apply(&mut shards, patch, referenced.is_empty());
     for shard in &mut shards {
         let Some((part, _)) = &shard.part else { continue };
-        if !shard.ops.is_empty() && (shard.indicators.is_empty() || !shard.has_capacity(0)) {
-            // Retire an empty or full part and relocate its remaining indicators.
+        if !shard.ops.is_empty() && !shard.has_capacity(0) {
+            // Retire a full part and relocate its indicators. An empty part stays: another node may be adding to it.
             retire(&mut counts, &mut touched, part);
             new.extend(shard.indicators.values());
             shard.is_retired = true;
@@ -252,7 +259,7 @@ pub(super) fn patch_indicators(
             continue;
         };
         if let Some(slot) = counts.get_mut(&part.owner).and_then(|all| all.get_mut(usize::from(part.number) - 1)) {
-            *slot = count;
+            *slot = Some(count);
         }
         touched.insert(part.owner);
         let deps: Vec<_> = stored.view.version.iter().copied().take(CHANGE_DEPS_MAX).collect();
@@ -263,6 +270,7 @@ pub(super) fn patch_indicators(
                 deps: deps.clone(),
                 ops,
                 source: Source::Person,
+                seen: Seen::default(),
                 audience: alert.audience.clone(),
             })
         };
@@ -281,10 +289,10 @@ pub(super) fn patch_indicators(
     Ok(changes)
 }
 
-/// Retires a part by setting its count to zero, after which readers ignore it.
-fn retire(counts: &mut BTreeMap<MemberCode, Vec<u32>>, touched: &mut BTreeSet<MemberCode>, part: &PartRef) {
+/// Retires a part by clearing its count, after which readers ignore it.
+fn retire(counts: &mut BTreeMap<MemberCode, Vec<Option<u32>>>, touched: &mut BTreeSet<MemberCode>, part: &PartRef) {
     if let Some(slot) = counts.get_mut(&part.owner).and_then(|all| all.get_mut(usize::from(part.number) - 1)) {
-        *slot = 0;
+        *slot = None;
         touched.insert(part.owner);
     }
 }
@@ -327,7 +335,7 @@ fn apply<'a>(shards: &mut [Shard<'a>], patch: &'a SetPatch<Indicator>, has_core_
                 // Concurrent writers may have added the indicator to different parts. Keep only one copy.
                 Some(_) if is_present => shard.remove(&item.iid),
                 Some(old) if *old == item => is_present = true,
-                Some(_) if shard.part.is_none() && !has_core_only => shard.remove(&item.iid),
+                Some(_) if !shard.is_writable || (shard.part.is_none() && !has_core_only) => shard.remove(&item.iid),
                 Some(_) => {
                     is_present = true;
                     shard.put(item);
@@ -345,7 +353,9 @@ fn apply<'a>(shards: &mut [Shard<'a>], patch: &'a SetPatch<Indicator>, has_core_
 ///
 /// Returns the indicators that need new parts.
 fn fill_shards<'a>(shards: &mut [Shard<'a>], new: Vec<&'a Indicator>, has_core_only: bool) -> Vec<&'a Indicator> {
-    let mut open = shards.iter_mut().filter(|shard| !shard.is_retired && shard.part.is_none() == has_core_only);
+    let mut open = shards
+        .iter_mut()
+        .filter(|shard| shard.is_writable && !shard.is_retired && shard.part.is_none() == has_core_only);
     let mut current = open.next();
     let mut new = new.into_iter().peekable();
     while let (Some(shard), Some(item)) = (&mut current, new.peek()) {

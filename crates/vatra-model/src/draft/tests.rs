@@ -1,5 +1,5 @@
 use super::*;
-use crate::change::{Change, Edit, IdSource, Op, SectionId, Source, Value};
+use crate::change::{Change, Edit, IdSource, Op, SectionId, Seen, Source, Value};
 use crate::class::Class;
 use crate::ids::{MemberCode, RecordId};
 use crate::limits::CHANGE_BYTES_MAX;
@@ -186,6 +186,7 @@ fn largest_edit_fits_in_one_change() {
         deps: vec![crate::ids::ChangeId([0; 16]); crate::limits::CHANGE_DEPS_MAX],
         ops: vec![title],
         source: Source::Person,
+        seen: Seen::default(),
         audience: None,
     };
     assert!(Change::Edit(edit).encode().len() <= CHANGE_BYTES_MAX);

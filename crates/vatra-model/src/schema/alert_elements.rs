@@ -5,6 +5,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
+use crate::change::{Op, Value};
 use crate::schema::check::{self, CheckResult, DraftError};
 use crate::schema::string_schemas::{Id, Line, Note, Sha256Hex, Text, Url};
 use crate::schema::{BODY_BYTES_MAX, NOTE_BYTES_MAX, PATTERN_BYTES_MAX};
@@ -250,6 +251,17 @@ pub struct SourceState {
     /// Modification time reported by the source, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub modified_at: Option<WallMs>,
+}
+
+impl SourceState {
+    /// Returns the source state that the operations of a change record, if any.
+    #[must_use]
+    pub fn in_ops(ops: &[Op]) -> Option<SourceState> {
+        ops.iter().find_map(|op| match op {
+            Op::Add { set, value: Value::Text(json), .. } if set == "source_states" => Some(read_element(json)?.0),
+            _ => None,
+        })
+    }
 }
 
 impl Element for SourceState {

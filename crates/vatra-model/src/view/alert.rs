@@ -1,6 +1,6 @@
 //! Views of alerts and of the members' responses to them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use schemars::{JsonSchema, Schema};
 use serde::{Deserialize, Serialize};
@@ -17,7 +17,7 @@ use crate::schema::enums::{
 };
 use crate::schema::response_elements::{Acknowledgement, Advisory, Answered, Impact, Sighting};
 use crate::time::WallMs;
-use crate::view::{Conflicts, EndReason, OwnerStatus, WallUs, add_record_tag, version_tag};
+use crate::view::{Conflicts, EndReason, OwnerStatus, PartView, WallUs, add_record_tag, version_tag};
 
 /// An alert, as seen by all its readers. Lists are sorted by key.
 // Field order determines the canonical JSON, and therefore the digest.
@@ -115,9 +115,13 @@ pub struct AlertView {
     pub indicators_total: u64,
     /// Indicator count of each part, by creating member and part number.
     ///
-    /// A part with a count of zero is retired. Indicators in parts are served as if they were in the alert itself.
+    /// A part without a count is retired. Indicators in parts are served as if they were in the alert itself.
     #[serde(skip)]
-    pub parts: BTreeMap<MemberCode, Vec<u32>>,
+    pub parts: BTreeMap<MemberCode, Vec<Option<u32>>>,
+    /// Whether several nodes may have changed the parts. Their counts are then estimates, and an indicator can be in
+    /// more than one part.
+    #[serde(skip)]
+    pub needs_recount: bool,
     /// Attached files.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub attachments: Vec<Attachment>,
@@ -178,24 +182,42 @@ impl AlertView {
         self.source_states.iter().max_by_key(|state| (state.modified_at, state.number, &state.hash))
     }
 
-    /// Returns the parts that contain indicators, in the order in which their indicators follow those of the core.
+    /// Returns the parts that are not retired, in the order in which their indicators follow those of the core.
     #[must_use]
     pub fn active_parts(&self) -> Vec<PartRef> {
-        self.all_parts().into_iter().filter(|part| part.indicators > 0).collect()
+        self.all_parts().into_iter().filter(|part| !part.is_retired).collect()
     }
 
     /// Returns all parts, including retired ones.
     #[must_use]
     pub fn all_parts(&self) -> Vec<PartRef> {
-        let numbered = |(owner, counts): (&MemberCode, &Vec<u32>)| {
+        let numbered = |(owner, counts): (&MemberCode, &Vec<Option<u32>>)| {
             let (owner, counts) = (*owner, counts.clone());
             (1_u16..).zip(counts).map(move |(number, indicators)| (owner, number, indicators))
         };
-        let to_ref = |(owner, number, indicators)| {
+        let to_ref = |(owner, number, count): (_, _, Option<u32>)| {
             let id = part_id(PartName { alert: self.id, number }, &self.writers, owner, self.audience.clone());
-            PartRef { owner, number, id, indicators }
+            PartRef { owner, number, id, indicators: count.unwrap_or(0), is_retired: count.is_none() }
         };
         self.parts.iter().flat_map(numbered).map(to_ref).collect()
+    }
+
+    /// Sets `indicators_total` to the number of distinct indicators in the core and in the locally stored `parts`.
+    ///
+    /// For a part that has not arrived, the count in the core is used.
+    pub fn recount(&mut self, parts: &[PartView]) {
+        let stored = self.indicators.iter().chain(parts.iter().flat_map(|part| &part.indicators));
+        let distinct: BTreeSet<&str> = stored.map(|indicator| indicator.iid.as_str()).collect();
+        let missing = self.active_parts().into_iter().filter(|listed| parts.iter().all(|part| part.id != listed.id));
+        self.indicators_total = distinct.len() as u64 + missing.map(|part| u64::from(part.indicators)).sum::<u64>();
+    }
+
+    /// Appends the indicators of the locally stored `parts` to those of the core, keeping the first of any duplicates.
+    pub fn inline_parts(&mut self, parts: Vec<PartView>) {
+        self.recount(&parts);
+        let mut seen: BTreeSet<String> = self.indicators.iter().map(|indicator| indicator.iid.clone()).collect();
+        let in_parts = parts.into_iter().flat_map(|part| part.indicators);
+        self.indicators.extend(in_parts.filter(|indicator| seen.insert(indicator.iid.clone())));
     }
 
     /// Returns whether the alert has expired at `now`.

@@ -170,6 +170,7 @@ impl NodeCore {
                 created: stored.is_new,
                 kept_fields: publication.kept_fields,
                 without_key: self.members_without_key(stored.key, (!stored.is_new).then_some(stored.record)),
+                limit_used_percent: (!stored.is_new).then(|| self.limit_used_percent(stored.record)).flatten(),
             })),
             None => Some(
                 publication
@@ -222,7 +223,9 @@ impl NodeCore {
             op => self.evaluate_op(now, snapshot, record, op, call),
         };
         let result = match outcome {
-            Ok(Outcome::Writes(writes)) => self.submit_writes(now, (call, index), record, writes, effects),
+            Ok(Outcome::Writes(mut writes)) => self
+                .rebase_part_edits(snapshot, &mut writes.parts)
+                .and_then(|()| self.submit_writes(now, (call, index), record, writes, effects)),
             Ok(Outcome::MissingParts(receipt, writes)) => {
                 let published = self.submit_writes(now, (call, index), record, writes, effects);
                 published.map(|()| self.calls.set_result(call, index, Ok(receipt)))
@@ -380,7 +383,7 @@ impl NodeCore {
             return self.readdress(now, snapshot, (&loaded, alert), request.clone(), options);
         }
         let parts = |alert: &AlertView| self.projector.views.stored_parts(snapshot, alert).map_err(unreadable);
-        match op.into_writes(self.me.member, &loaded, &view, parts, now.wall)? {
+        match op.into_writes(self.editor(), &loaded, &view, parts, now.wall)? {
             Some(writes) => Ok(Outcome::Writes(writes)),
             None => {
                 let latest = snapshot.id(record)?.map_or(Position(0), |id| id.latest);
@@ -424,6 +427,7 @@ impl NodeCore {
             created: false,
             kept_fields: Vec::new(),
             without_key: self.members_without_key(row.key, Some(record)),
+            limit_used_percent: None,
         })
     }
 

@@ -54,8 +54,9 @@ impl NodeCore {
         let records = std::iter::once(alert.id).chain(alert.all_parts().into_iter().map(|part| part.id));
         let before = replay_indicators(&views.source_ops(snapshot, records).map_err(unreadable)?);
         let current = alert.indicators.iter().chain(stored_parts.iter().flat_map(|part| &part.view.indicators));
+        // Of two copies of an indicator, the first is shown.
         let current: BTreeMap<&str, &Indicator> =
-            current.map(|indicator| (indicator.iid.as_str(), indicator)).collect();
+            current.rev().map(|indicator| (indicator.iid.as_str(), indicator)).collect();
         let new_ops = replay_indicators(new_ops);
         let (mut add, mut remove, mut kept) = (Vec::new(), Vec::new(), None);
         for iid in before.keys().chain(new_ops.keys()).collect::<BTreeSet<_>>() {

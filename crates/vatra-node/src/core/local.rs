@@ -6,11 +6,11 @@ use thiserror::Error;
 use vatra_model::audience::check_addressable;
 use vatra_model::change::{Create, Edit, SERIAL, Source, TLP, Value, record_id};
 use vatra_model::draft::{AlertPatch, ContactPatch, DraftError, ResponseDraft, StoredPart};
-use vatra_model::limits::CHANGE_BYTES_MAX;
+use vatra_model::limits::{CHANGE_BYTES_MAX, SECTION_BYTES_MAX, SECTION_HISTORY_MAX};
 use vatra_model::schema::enums::{AlertStatus, Tlp};
 use vatra_model::view::{AlertView, View};
 use vatra_model::{Change, Class, LogId, MemberCode, Op, Position, RecordId, SectionId, Seq, WallMs};
-use vatra_record::Record;
+use vatra_record::{Editor, Record};
 use vatra_seal::PLAIN_BYTES_MAX;
 use vatra_store::{ReadError, ReadOnlyReason};
 
@@ -131,6 +131,8 @@ pub struct Receipt {
     pub kept_fields: Vec<String>,
     /// Audience members that cannot decrypt the change.
     pub without_key: Vec<MemberCode>,
+    /// The percentage of the record's size or history limit that this member has used, if it warrants a warning.
+    pub limit_used_percent: Option<u8>,
 }
 
 /// The result of a local operation.
@@ -206,7 +208,8 @@ pub enum LocalError {
     NotStored,
     /// The record's section has reached its limit of changes or bytes.
     #[error(
-        "the change has no effect because the record has reached its limit of changes or bytes; publish a new record"
+        "the record has reached this member's limit of {SECTION_BYTES_MAX} bytes of content or {SECTION_HISTORY_MAX} \
+             history items; remove content, or publish a new record"
     )]
     NoEffect,
     /// A stored value is corrupt or cannot be read.
@@ -274,12 +277,13 @@ impl LocalOp {
     /// `parts` loads the locally stored parts of an alert, and is only called if indicators change.
     pub(crate) fn into_writes(
         self,
-        member: MemberCode,
+        editor: Editor,
         record: &Record,
         view: &View,
         parts: impl FnOnce(&AlertView) -> Result<Vec<StoredPart>, LocalError>,
         now: WallMs,
     ) -> Result<Option<Writes>, LocalError> {
+        let member = editor.member;
         let source = match &self {
             LocalOp::AssignSerial { .. } => Source::System,
             LocalOp::Respond { draft, .. } if draft.received_at.is_some() => Source::System,
@@ -292,7 +296,7 @@ impl LocalOp {
                 check_label(view, patch.tlp.as_new())?;
                 let class = patch.class(alert);
                 let parts = if patch.indicators.is_keep() { Vec::new() } else { parts(alert)? };
-                return patch_writes(*patch, class, member, record, alert, &parts);
+                return patch_writes(*patch, class, editor, record, alert, &parts);
             }
             (LocalOp::Respond { draft, .. }, View::Alert(alert)) => {
                 let response_ops = draft.responded_version_op(alert, member);
@@ -317,7 +321,7 @@ impl LocalOp {
         if ops.is_empty() {
             return Ok(None);
         }
-        edit(record, section, ops).map(|edit| Some(Writes::one(class, Change::Edit(Edit { source, ..edit }))))
+        edit(record, editor, section, ops).map(|edit| Some(Writes::one(class, Change::Edit(Edit { source, ..edit }))))
     }
 }
 
@@ -325,13 +329,13 @@ impl LocalOp {
 pub(crate) fn patch_writes(
     patch: AlertPatch,
     class: Class,
-    member: MemberCode,
+    editor: Editor,
     record: &Record,
     alert: &AlertView,
     parts: &[StoredPart],
 ) -> Result<Option<Writes>, LocalError> {
-    let changes = patch.into_changes(member, alert, parts).map_err(LocalError::Invalid)?;
-    let edits = changes.core.into_iter().map(|ops| edit(record, SectionId::Core, ops).map(Change::Edit));
+    let changes = patch.into_changes(editor.member, alert, parts).map_err(LocalError::Invalid)?;
+    let edits = changes.core.into_iter().map(|ops| edit(record, editor, SectionId::Core, ops).map(Change::Edit));
     let own = edits.collect::<Result<Vec<Change>, LocalError>>()?;
     // Every change to a part also changes the core section, so an empty `own` means that nothing changed.
     Ok((!own.is_empty()).then_some(Writes {
@@ -347,16 +351,8 @@ pub(crate) fn patch_writes(
 ///
 /// Fails if the section is at its limit. Publishing an edit that has no effect would only cause warnings on other
 /// nodes.
-pub(crate) fn edit(record: &Record, section: SectionId, ops: Vec<Op>) -> Result<Edit, LocalError> {
-    let edit = Edit {
-        record: record.id(),
-        section,
-        deps: record.deps_for_edit(section),
-        ops,
-        source: Source::Person,
-        audience: record.audience().cloned(),
-    };
-    if record.would_quarantine(&edit).is_some() { Err(LocalError::NoEffect) } else { Ok(edit) }
+pub(crate) fn edit(record: &Record, editor: Editor, section: SectionId, ops: Vec<Op>) -> Result<Edit, LocalError> {
+    record.new_edit(editor, section, ops).map_err(|_| LocalError::NoEffect)
 }
 
 /// Rejects changes to an inactive alert, unless it has a disputed cancellation or conflicts to resolve.

@@ -88,7 +88,7 @@ impl NodeCore {
             )));
         }
         let views = &self.projector.views;
-        let parts = views.stored_parts(snapshot, alert).map_err(unreadable)?;
+        let parts = views.part_views(snapshot, alert).map_err(unreadable)?;
         if parts.len() < alert.active_parts().len() {
             return Err(LocalError::Invalid(DraftError::new(
                 "indicators",
@@ -96,8 +96,9 @@ impl NodeCore {
                 "retry once this node has caught up",
             )));
         }
-        let mut draft = AlertDraft::from_view(alert.clone());
-        draft.indicators.extend(parts.into_iter().flat_map(|part| part.view.indicators));
+        let mut whole = alert.clone();
+        whole.inline_parts(parts);
+        let mut draft = AlertDraft::from_view(whole);
         let left_out = match request.widening_field(alert) {
             Some(_) => CoWriterText::read(views, snapshot, alert)?.remove_from(&mut draft)?,
             None => Vec::new(),
@@ -143,7 +144,7 @@ impl NodeCore {
         Ok(Outcome::Writes(Writes {
             parts: parts.into_iter().map(Change::Create).collect(),
             kept_fields: left_out,
-            superseded: patch_writes(ending, class, member, record, alert, &[])?
+            superseded: patch_writes(ending, class, self.editor(), record, alert, &[])?
                 .and_then(|mut writes| writes.own.pop())
                 .map(Box::new),
             ..Writes::one(class, Change::Create(self.with_serial(now, new, create)))

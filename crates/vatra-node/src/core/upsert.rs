@@ -1,18 +1,22 @@
 //! Creation of records that already exist: idempotent retries, and updates of alerts whose external source has changed.
 
 use vatra_model::change::{ISSUED_AT, IdSource, Op, SERIAL, Source, Value, record_id};
+use vatra_model::limits::CHANGE_OPS_MAX;
 use vatra_model::schema::alert_elements::{SourceState, write_element};
 use vatra_model::view::{AlertView, View};
 use vatra_model::{Change, Position, SectionId};
 use vatra_store::{IdRow, Snapshot};
 
 use vatra_projection::ProjectionError;
-use vatra_projection::views::{SOURCE_STATES, source_state};
+use vatra_projection::views::SOURCE_STATES;
 
 use super::NodeCore;
 use super::calls::Outcome;
 use super::indicators::{INDICATOR_SETS, IndicatorChanges, is_indicator_op};
 use super::local::{CallOptions, LocalError, LocalOp, Writes, check_open, check_writer, edit};
+
+/// Number of source states that an alert keeps, in order to recognise a stale version with the same date.
+const SOURCE_STATES_MAX: usize = 32;
 
 impl NodeCore {
     /// Evaluates a create or upsert operation whose record already exists.
@@ -31,17 +35,16 @@ impl NodeCore {
         let record = view.id();
         match (op, view) {
             (LocalOp::Upsert { create, parts, class, is_partial }, View::Alert(alert)) => {
-                let Some(state) = source_state(&create.ops).filter(|state| is_newer_state(alert, state)) else {
+                let Some(state) = SourceState::in_ops(&create.ops).filter(|state| is_newer_state(alert, state)) else {
                     return self.existing_receipt(snapshot, record, id.latest).map(Outcome::Unchanged);
                 };
                 check_writer(self.me.member, &alert.writers)?;
                 check_open(alert)?;
                 let unreadable = |error: ProjectionError| LocalError::Unreadable(format!("{error:#}"));
                 let views = &self.projector.views;
-                let source_ops = views.source_ops(snapshot, [record]).map_err(unreadable)?;
                 let loaded = views.record(snapshot, record).map_err(unreadable)?;
                 let loaded = loaded.ok_or(LocalError::NotFound(record))?;
-                let mut changes = loaded.source_changes(&source_ops, &create.ops, is_partial);
+                let mut changes = loaded.source_changes(&create.ops, is_partial);
                 let indicators = match parts.is_empty() && alert.parts.is_empty() {
                     true => IndicatorChanges::default(),
                     false => {
@@ -56,10 +59,14 @@ impl NodeCore {
                     return self.existing_receipt(snapshot, record, id.latest).map(Outcome::Unchanged);
                 }
                 let state = source_state_op(alert, state);
+                // Leave room in the change for the new state and the wall-clock time.
+                let spare_ops = CHANGE_OPS_MAX.saturating_sub(changes.ops.len() + 2);
+                changes.ops.extend(old_source_state_removals(alert).take(spare_ops));
                 changes.ops.push(state.clone());
                 let mut own = vec![changes.ops];
                 own.extend(indicators.core);
-                let own = own.into_iter().map(|ops| edit(&loaded, SectionId::Core, ops).map(Change::Edit));
+                let own =
+                    own.into_iter().map(|ops| edit(&loaded, self.editor(), SectionId::Core, ops).map(Change::Edit));
                 let own = own.map(|edit| edit.map(|edit| edit.with_source(Source::Import)));
                 let parts = indicators
                     .parts
@@ -137,6 +144,14 @@ fn source_state_op(alert: &AlertView, state: SourceState) -> Op {
     let number = alert.source_states.iter().map(|known| known.number).max().unwrap_or(0).saturating_add(1);
     let state = SourceState { number, ..state };
     Op::Add { set: SOURCE_STATES.to_owned(), key: state.hash.clone(), value: Value::Text(write_element(&state)) }
+}
+
+/// Returns the ops that remove the alert's oldest source states, so that there is room for one more.
+fn old_source_state_removals(alert: &AlertView) -> impl Iterator<Item = Op> {
+    let mut states: Vec<&SourceState> = alert.source_states.iter().collect();
+    states.sort_by_key(|state| std::cmp::Reverse(state.number));
+    let old = states.into_iter().skip(SOURCE_STATES_MAX - 1);
+    old.map(|state| Op::Remove { set: SOURCE_STATES.to_owned(), key: state.hash.clone() })
 }
 
 /// Appends `op` to a create or edit. Other changes are returned unmodified.

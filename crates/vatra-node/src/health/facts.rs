@@ -88,6 +88,8 @@ pub(crate) struct Facts {
     pub hlc_time: WallMs,
     /// Contacts on the member's own roster. Empty for a stopped node.
     pub contacts: Vec<RosterContact>,
+    /// Active records in which this member is close to a section limit. Empty for a stopped node.
+    pub records_near_limit: Vec<RecordId>,
 }
 
 impl Facts {

@@ -98,6 +98,7 @@ fn healthy() -> Facts {
         api_certificate: None,
         hlc_time: ago(5),
         contacts: Vec::new(),
+        records_near_limit: Vec::new(),
         site_state_lost_at: None,
         defers_serials: false,
         limits: Vec::new(),

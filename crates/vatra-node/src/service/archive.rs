@@ -89,8 +89,8 @@ fn read(
         positions.extend(positions_of_parts(views, &snapshot, listed.record, positions[0])?);
     }
     if let Some(View::Alert(alert)) = &mut view {
-        let parts = views.stored_parts(&snapshot, alert)?;
-        alert.indicators.extend(parts.into_iter().flat_map(|part| part.view.indicators));
+        let parts = views.part_views(&snapshot, alert)?;
+        alert.inline_parts(parts);
         for part in alert.all_parts() {
             positions.extend(all_positions(&snapshot, part.id)?);
         }

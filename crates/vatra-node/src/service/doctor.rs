@@ -66,6 +66,7 @@ impl NodeService {
             let mut facts = service.facts(&replica, health, incarnations);
             facts.revoked = service.revoked(&replica)?;
             facts.contacts = roster::contacts(inner, clearance)?;
+            facts.records_near_limit = super::lists::near_limit(inner, clearance)?;
             let config = inner.config.borrow().clone();
             facts.store.has_erased_pages =
                 vatra_projection::rows::garbage(&inner.shared.views.reader).is_ok_and(|count| count == u64::MAX);
@@ -161,6 +162,7 @@ impl NodeService {
                     replica.usage.iter().map(|origin| (*origin, name(&origin.node))).collect()
                 },
             },
+            records_near_limit: Vec::new(),
             subscriptions: self.subscriptions(),
             sealing: SealingFacts::of(&config.sealing, replica.member, trust.charter()),
         }

@@ -1,5 +1,7 @@
 //! Paging through an alert's indicators: first those of the core section, then those of each part.
 
+use std::collections::BTreeSet;
+
 use vatra_api::limits::PAGE_BYTES_MAX;
 use vatra_api::{IndicatorCursor, IndicatorPage, IndicatorsQuery};
 use vatra_model::part::PartRef;
@@ -19,17 +21,18 @@ pub(super) fn page(inner: &Inner, alert: RecordId, query: &IndicatorsQuery) -> a
     if inner.shared.origin_filter.rule_for(views, &snapshot, alert)?.is_some() {
         return Ok(None);
     }
-    let view = views.view(&snapshot, alert)?.filter(|view| view.summary().tlp <= query.clearance);
+    let view = views.user_view(&snapshot, alert)?.filter(|view| view.summary().tlp <= query.clearance);
     let Some(View::Alert(alert)) = view else { return Ok(None) };
     let page =
         IndicatorPage { tlp: alert.tlp, items: Vec::new(), next: None, total: alert.indicators_total, missing: 0 };
-    let mut page = Pager { query, bytes: 0, last: None, page };
+    let mut page = Pager { query, bytes: 0, last: None, seen: BTreeSet::new(), page };
     let mut is_full = page.add(None, alert.indicators.clone());
     for part in alert.active_parts() {
         let part_key = (part.owner, part.number);
         let is_before = query.after.as_ref().is_some_and(|after| Some(part_key) < after.part);
         // Parts outside this page are not read, but are still checked so that `missing` covers the whole alert.
-        let stored = match is_full || is_before {
+        // Earlier parts are needed if they may contain copies of the indicators on this page.
+        let stored = match is_full || (is_before && !alert.needs_recount) {
             true => is_stored(views, &snapshot, &part)?.then(Vec::new),
             false => read(views, &snapshot, &part)?,
         };
@@ -47,6 +50,8 @@ struct Pager<'q> {
     query: &'q IndicatorsQuery,
     bytes: usize,
     last: Option<IndicatorCursor>,
+    /// The IDs of the indicators that have been read, including those before the cursor.
+    seen: BTreeSet<String>,
     page: IndicatorPage,
 }
 
@@ -56,7 +61,8 @@ impl Pager<'_> {
     fn add(&mut self, part: Option<(MemberCode, u16)>, indicators: Vec<Indicator>) -> bool {
         for indicator in indicators {
             let cursor = IndicatorCursor { part, iid: indicator.iid.clone() };
-            if self.query.after.as_ref().is_some_and(|after| cursor <= *after) {
+            let is_duplicate = !self.seen.insert(indicator.iid.clone());
+            if is_duplicate || self.query.after.as_ref().is_some_and(|after| cursor <= *after) {
                 continue;
             }
             if self.page.items.len() >= self.query.limit || self.bytes >= PAGE_BYTES_MAX {

@@ -214,6 +214,18 @@ pub(super) fn counts(inner: &Inner, clearance: Tlp) -> (u64, u64) {
     })
 }
 
+/// Returns the active alerts and contacts within `clearance` in which this member is close to a section limit.
+pub(super) fn near_limit(inner: &Inner, clearance: Tlp) -> anyhow::Result<Vec<RecordId>> {
+    let mut records = vatra_projection::near_limit::records(&inner.shared.views.reader.snapshot()?, inner.member)?;
+    let listing = inner.shared.listing.read().unwrap_or_else(PoisonError::into_inner);
+    records.retain(|record| {
+        listing.get(*record).map(|row| row.summary).is_some_and(|summary| {
+            summary.record_kind != RecordKind::Part && summary.tlp <= clearance && !summary.status.is_terminal()
+        })
+    });
+    Ok(records)
+}
+
 /// Returns the author and time of each conflicting value of an alert, as far as the first page of its history shows.
 pub(super) fn conflict_writers(inner: &Inner, record: RecordId, clearance: Tlp) -> anyhow::Result<ConflictWriters> {
     let snapshot = inner.shared.views.reader.snapshot()?;

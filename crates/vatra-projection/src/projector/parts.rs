@@ -3,17 +3,20 @@
 //! Subscribers receive events for the alert, never for a part.
 
 use std::collections::HashSet;
+use std::sync::Arc;
 
 use vatra_model::part::PartName;
+use vatra_model::view::View;
 use vatra_model::{Change, Position, RecordId, RecordKind};
 use vatra_store::StreamRow;
 use vatra_stream::EventType;
 
 use super::Projector;
+use super::record_state::RecordState;
 use super::round::Round;
 use crate::Result;
 use crate::expiry;
-use crate::views::event_kind;
+use crate::views::{event_kind, recount};
 
 impl Projector {
     /// Emits one notice for each alert that references a part changed in this chunk, unless the alert already has an
@@ -57,10 +60,42 @@ impl Projector {
         };
         let Some(event) = self.views.event(&round.snapshot, &row, round.watermark)? else { return Ok(()) };
         round.next = Position(round.next.0 + 1);
+        round.recounts.extend(view.as_alert().filter(|alert| alert.needs_recount).map(|alert| alert.id));
         round.out.events.push(event);
         round.out.list_updates.push((alert, row.position, summary));
         round.out.commit.stream.push(row);
         Ok(())
+    }
+
+    /// Gives the events of alerts with concurrently changed parts the view at the end of the chunk, with an exact count.
+    pub(super) fn recount_events(&self, round: &mut Round<'_>) -> Result<()> {
+        for alert in std::mem::take(&mut round.recounts) {
+            let view = match self.recounted_view(round, alert) {
+                Ok(Some(view)) => view,
+                Err(error) if error.is_io() => return Err(error),
+                Ok(None) | Err(_) => continue,
+            };
+            let summary = expiry::summary(&view, round.watermark);
+            let json: Arc<[u8]> = expiry::with_expired_flag(view.canonical_bytes(), &summary);
+            for event in round.out.events.iter_mut().filter(|event| event.record == alert && event.summary.is_some()) {
+                (event.summary, event.view) = (Some(summary), Arc::clone(&json));
+            }
+        }
+        Ok(())
+    }
+
+    fn recounted_view(&self, round: &Round<'_>, alert: RecordId) -> Result<Option<View>> {
+        let read = |record| match round.records.get(&record) {
+            Some(RecordState { record: Some(loaded), .. }) => Ok(loaded.view()),
+            Some(state) => Ok(round.materialize(&self.views, state.fresh, record)?.view()),
+            None => self.views.view(&round.snapshot, record),
+        };
+        let Some(mut view) = read(alert)? else { return Ok(None) };
+        recount(&mut view, read)?;
+        if self.views.is_forked(&round.snapshot, alert)? {
+            view.mark_forked();
+        }
+        Ok(Some(view))
     }
 }
 

@@ -132,8 +132,11 @@ impl RecordState {
         }
         let bytes = view.canonical_bytes();
         let item = view.digest_item_of(&bytes);
-        if view.audience().is_some() {
-            // A sealed change is compressed before encryption, so the entry's size does not reflect the view's size.
+        if view.as_alert().is_some_and(|alert| alert.needs_recount) {
+            round.recounts.insert(record);
+        }
+        if view.audience().is_some() || self.record.is_some() {
+            // The size of a compressed sealed change or of an edit does not reflect the size of the event's view.
             round.bytes += bytes.len();
         }
         round.digest.add(&item);

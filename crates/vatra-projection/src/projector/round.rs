@@ -66,6 +66,8 @@ pub(super) struct Round<'b> {
     pub(super) ledger: ErasureLedger,
     /// Alerts whose parts have changed, each mapped to one of those parts.
     pub(super) parts: BTreeMap<RecordId, RecordId>,
+    /// Alerts whose events need an indicator count that is derived from their parts.
+    pub(super) recounts: BTreeSet<RecordId>,
 }
 
 impl<'b> Round<'b> {
@@ -122,6 +124,7 @@ impl<'b> Round<'b> {
             watermark: Expiry::FIRST,
             ledger: ErasureLedger::default(),
             parts: BTreeMap::new(),
+            recounts: BTreeSet::new(),
         }
     }
 

@@ -12,6 +12,7 @@ use super::{CHUNK_DOCUMENT_BYTES_MAX, ProjectedChunk, Projector};
 use crate::Result;
 use crate::expiry;
 use crate::incarnations::{self, IncarnationInfo};
+use crate::near_limit;
 use crate::pending;
 use crate::rows::{IncarnationRow, STATE};
 use crate::sealed::seal_document;
@@ -37,6 +38,7 @@ impl Projector {
             if state.is_edited {
                 state.id.flags[0] |= FLAG_EDITED;
                 let loaded = state.record.as_ref().expect("edited record should be loaded");
+                near_limit::update(&round.snapshot, &mut out.commit, loaded);
                 let mut row = DocumentRow::encode(state.digest_item, loaded);
                 if document_bytes + row.len() > CHUNK_DOCUMENT_BYTES_MAX || (is_sealed && key.is_none()) {
                     row = DocumentRow::without_record(state.digest_item);

@@ -1,7 +1,7 @@
 //! History of the updates that a record received from its external source (ADR 0043).
 
-use vatra_model::change::{Edit, Op, RecordKind, Value};
-use vatra_model::schema::alert_elements::{SourceState, read_element};
+use vatra_model::change::{Edit, Op, RecordKind};
+use vatra_model::schema::alert_elements::SourceState;
 use vatra_model::{Change, Hlc, RecordId, SectionId};
 use vatra_store::Snapshot;
 use vatra_stream::EventType;
@@ -11,15 +11,6 @@ use crate::Result;
 
 /// Name of the set field in which an alert stores the states reported by its source.
 pub const SOURCE_STATES: &str = "source_states";
-
-/// Returns the source state that `ops` record, if any.
-#[must_use]
-pub fn source_state(ops: &[Op]) -> Option<SourceState> {
-    ops.iter().find_map(|op| match op {
-        Op::Add { set, value: Value::Text(json), .. } if set == SOURCE_STATES => Some(read_element(json)?.0),
-        _ => None,
-    })
-}
 
 impl Views {
     /// Returns the operations of all changes that were imported into `records` from their source, oldest first.
@@ -37,16 +28,23 @@ impl Views {
             let decoded = self.entry(snapshot, row.log, row.seq)?;
             let ops = match decoded.change(row.change_index)? {
                 // A part without a source state may hold content that local users added.
-                Change::Create(create) if create.kind == RecordKind::Part && source_state(&create.ops).is_none() => {
+                Change::Create(create)
+                    if create.kind == RecordKind::Part && SourceState::in_ops(&create.ops).is_none() =>
+                {
                     continue;
                 }
                 Change::Create(create) => create.ops,
-                Change::Edit(Edit { section: SectionId::Core, ops, .. }) if source_state(&ops).is_some() => ops,
+                Change::Edit(Edit { section: SectionId::Core, ops, .. }) if SourceState::in_ops(&ops).is_some() => ops,
                 _ => continue,
             };
             changes.push((decoded.entry.header.hlc, ops));
         }
         changes.sort_by_key(|(hlc, _)| *hlc);
+        // A disconnected node can import an old version later than another node imports a new one.
+        let source_time = |(_, ops): &(Hlc, Vec<Op>)| SourceState::in_ops(ops).and_then(|state| state.modified_at);
+        if changes.iter().all(|change| source_time(change).is_some()) {
+            changes.sort_by_cached_key(source_time);
+        }
         Ok(changes.into_iter().flat_map(|(_, ops)| ops).collect())
     }
 }

@@ -38,8 +38,9 @@ pub(super) fn view(
         let titles = view.translations.values_mut().map(|translation| &mut translation.title).chain([&mut view.title]);
         titles.filter(|title| !title.starts_with(TITLE_PREFIX)).for_each(|title| title.insert_str(0, TITLE_PREFIX));
     }
-    let in_parts = view.parts.values().flatten().map(|count| u64::from(*count));
+    let in_parts = view.parts.values().flatten().flatten().map(|count| u64::from(*count));
     view.indicators_total = view.indicators.len() as u64 + in_parts.sum::<u64>();
+    view.needs_recount = !view.parts.is_empty() && !header.core.is_linear;
     view.timeline.sort_by_key(|entry| entry.at);
     view.class = class.unwrap_or(view.severity.class());
     if !header.core.merged_status.claims.is_empty() {
@@ -94,6 +95,7 @@ fn default_view(header: &ViewHeader<'_>) -> AlertView {
         indicators: Vec::new(),
         indicators_total: 0,
         parts: BTreeMap::new(),
+        needs_recount: false,
         attachments: Vec::new(),
         timeline: Vec::new(),
         supersedes: Vec::new(),
@@ -189,22 +191,22 @@ fn read_element(view: &mut AlertView, merger: &mut Merger, group: &[Cell<'_>]) {
 /// Merges the indicator counts of one member's parts by element-wise maximum (a join semilattice).
 ///
 /// The maximum keeps every part that any concurrent writer uses. No conflict is reported, because users cannot resolve
-/// it.
-fn merge_part_counts(merger: &mut Merger, group: &[Cell<'_>]) -> Vec<u32> {
-    let mut joined: Vec<u32> = Vec::new();
+/// it. The counts are then only estimates: see [`AlertView::recount`].
+fn merge_part_counts(merger: &mut Merger, group: &[Cell<'_>]) -> Vec<Option<u32>> {
+    let mut joined: Vec<Option<u32>> = Vec::new();
     for cell in group {
         let read = match cell.value {
-            Value::Text(json) => serde_json::from_str::<Vec<u32>>(json).ok(),
+            Value::Text(json) => serde_json::from_str::<Vec<Option<u32>>>(json).ok(),
             _ => None,
         };
-        let is_bounded = |counts: &Vec<u32>| {
-            counts.len() <= PARTS_MAX && counts.iter().all(|count| *count as usize <= INDICATORS_TOTAL_MAX)
+        let is_bounded = |counts: &Vec<Option<u32>>| {
+            counts.len() <= PARTS_MAX && counts.iter().flatten().all(|count| *count as usize <= INDICATORS_TOTAL_MAX)
         };
         let Some(counts) = read.filter(is_bounded) else {
             merger.is_newer = true;
             continue;
         };
-        joined.resize(joined.len().max(counts.len()), 0);
+        joined.resize(joined.len().max(counts.len()), None);
         joined.iter_mut().zip(counts).for_each(|(merged, count)| *merged = (*merged).max(count));
     }
     joined

@@ -1,6 +1,6 @@
-use vatra_model::change::{Op, Source, Value};
+use vatra_model::change::{Op, Seen, Source, Value};
 use vatra_model::schema::SectionSchema;
-use vatra_model::{ChangeId, Hlc, NodeKey, RecordId, SectionId};
+use vatra_model::{ChangeId, Hlc, NodeKey};
 
 use super::{Section, SectionChange};
 use crate::effect::ChangeKind;
@@ -18,6 +18,7 @@ fn title(text: &str, deps: &[u8]) -> SectionChange {
         origin: NodeKey([1; 32]),
         hlc: Hlc(1),
         deps: deps.iter().map(|number| id(*number)).collect(),
+        seen: Seen::default(),
         ops: vec![Op::Set { field: "title".into(), value: Value::Text(text.into()) }],
         kind: ChangeKind::Edit,
         source: Source::Person,
@@ -30,28 +31,14 @@ fn titles(section: &Section) -> Vec<Value> {
 
 #[test]
 fn panic_quarantines_only_offending_change() {
-    let mut section = Section::new(RecordId([0; 16]), SectionId::Core);
+    let mut section = Section::new();
     assert_eq!(section.add(ALERT, id(1), title("one", &[])), ApplyOutcome::Applied);
     // A dependant waits for the failing change, and is then derived on top of that change's predecessor.
     assert_eq!(section.add(ALERT, id(3), title("three", &[2])), ApplyOutcome::Waiting);
     let verdict = section.add(ALERT, id(2), title("panic, please", &[1]));
     assert_eq!(verdict, ApplyOutcome::Quarantined(QuarantineReason::Underivable));
     assert_eq!(titles(&section), [Value::Text("three".into())]);
-    assert_eq!(section.deps_for_edit(), [id(3)]);
+    assert_eq!(section.graph.heads(), [id(3)]);
     assert_eq!(section.add(ALERT, id(4), title("aside", &[1])), ApplyOutcome::Applied);
     assert_eq!(titles(&section).len(), 2);
-}
-
-#[test]
-fn quarantined_change_does_not_affect_derived_hashes() {
-    let mut with = Section::new(RecordId([0; 16]), SectionId::Core);
-    with.add(ALERT, id(1), title("one", &[]));
-    with.add(ALERT, id(2), title("panic, please", &[1]));
-    with.add(ALERT, id(3), title("three", &[2]));
-    let mut without = Section::new(RecordId([0; 16]), SectionId::Core);
-    without.add(ALERT, id(1), title("one", &[]));
-    without.add(ALERT, id(3), title("three", &[1]));
-    let derived = |section: &Section| section.graph.node(&id(3)).and_then(crate::graph::Node::derived);
-    assert!(derived(&with).is_some());
-    assert_eq!(derived(&with), derived(&without));
 }

@@ -1,4 +1,6 @@
-//! Snapshot primitives: little-endian integers, and length-prefixed strings and blobs.
+//! Snapshot primitives: little-endian and variable-length (LEB128) integers, and length-prefixed strings and blobs.
+
+use vatra_model::limits::CHANGE_OPS_MAX;
 
 use crate::snapshot::{LoadError, corrupt};
 
@@ -18,9 +20,21 @@ impl Writer {
         self.0.extend_from_slice(bytes);
     }
 
+    pub(super) fn u32(&mut self, mut number: u32) {
+        while number >= 0x80 {
+            self.u8(number.to_le_bytes()[0] | 0x80);
+            number >>= 7;
+        }
+        self.u8(number.to_le_bytes()[0]);
+    }
+
     pub(super) fn count(&mut self, count: usize) {
-        let count = u32::try_from(count).expect("record limits keep all counts far below 2^32");
-        self.raw(&count.to_le_bytes());
+        self.u32(u32::try_from(count).expect("record limits keep all counts far below 2^32"));
+    }
+
+    /// Writes up to eight flags as one byte.
+    pub(super) fn flags<const N: usize>(&mut self, flags: [bool; N]) {
+        self.u8(flags.iter().rev().fold(0, |byte, flag| byte << 1 | u8::from(*flag)));
     }
 
     pub(super) fn blob(&mut self, bytes: &[u8]) {
@@ -62,9 +76,34 @@ impl<'a> Reader<'a> {
         self.array().map(u64::from_le_bytes)
     }
 
+    pub(super) fn u32(&mut self) -> Result<u32, LoadError> {
+        let mut number = 0;
+        for shift in [0, 7, 14, 21, 28] {
+            let byte = self.u8()?;
+            number |= u32::from(byte & 0x7f) << shift;
+            if byte < 0x80 {
+                return Ok(number);
+            }
+        }
+        Err(corrupt("invalid integer"))
+    }
+
     pub(super) fn count(&mut self) -> Result<usize, LoadError> {
-        let count = u32::from_le_bytes(self.array()?);
-        usize::try_from(count).map_err(|_| corrupt("invalid count"))
+        usize::try_from(self.u32()?).map_err(|_| corrupt("invalid count"))
+    }
+
+    pub(super) fn flags<const N: usize>(&mut self) -> Result<[bool; N], LoadError> {
+        self.u8().map(|byte| std::array::from_fn(|bit| byte >> bit & 1 == 1))
+    }
+
+    /// Reads a count, followed by that many items.
+    pub(super) fn list<T>(&mut self, read: impl Fn(&mut Self) -> Result<T, LoadError>) -> Result<Vec<T>, LoadError> {
+        let count = self.count()?;
+        let mut items = Vec::with_capacity(count.min(CHANGE_OPS_MAX));
+        for _ in 0..count {
+            items.push(read(self)?);
+        }
+        Ok(items)
     }
 
     pub(super) fn blob(&mut self) -> Result<&'a [u8], LoadError> {

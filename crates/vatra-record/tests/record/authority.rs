@@ -1,6 +1,6 @@
 //! Tests of write authorisation and dependency buffering.
 
-use vatra_model::change::{Change, Create, Edit, IdSource, RecordKind, Source};
+use vatra_model::change::{Change, Create, Edit, IdSource, RecordKind, Seen, Source};
 use vatra_model::limits::{CHANGE_DEPS_MAX, CHANGE_OPS_MAX, PENDING_CHANGES_MAX};
 use vatra_model::part::{PartName, part_id};
 use vatra_model::{ChangeId, RecordId, SectionId};
@@ -84,6 +84,7 @@ fn buffer_is_bounded_and_overflowed_change_can_be_retried() {
                 deps,
                 ops: vec![set("title", "x")],
                 source: Source::Person,
+                seen: Seen::default(),
                 audience: None,
             };
             TestChange { id: number(n), change: Change::Edit(edit), ..edit_template() }

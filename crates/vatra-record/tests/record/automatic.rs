@@ -2,6 +2,7 @@
 
 use vatra_model::change::{Change, Op, Source};
 use vatra_model::schema::enums::{AlertStatus, Severity, Tlp};
+use vatra_model::view::View;
 
 use crate::support::*;
 
@@ -52,4 +53,52 @@ fn automatic_changes_do_not_dispute_an_ending() {
 fn independent_imports_do_not_conflict() {
     let numbered = |number: u8| imported(number, number.into(), vec![set("serial", &format!("UA-2026-00000{number}"))]);
     assert!(alert_of(&[numbered(1), numbered(2)]).conflicts.is_empty());
+}
+
+/// Returns the op that records a source version from the given day.
+fn version(day: u8) -> Op {
+    let hash = format!("{day:016x}");
+    add_json(
+        "source_states",
+        &hash,
+        &format!(r#"{{"hash":"{hash}","number":1,"modified_at":"2026-01-0{day}T00:00:00Z"}}"#),
+    )
+}
+
+#[test]
+fn import_does_not_restore_an_element_that_a_person_removed() {
+    let removal = edit(2, "UA", 1, &[1], vec![remove("countries", "LT")]);
+    let changes = [imported(1, 0, vec![add("countries", "LT")]), removal, imported(3, 9, vec![add("countries", "LT")])];
+    assert!(alert_of(&changes).countries.is_empty());
+    let [first, removal, second] = changes;
+    assert!(alert_of(&[second, first, removal]).countries.is_empty());
+}
+
+#[test]
+fn latest_source_version_wins_regardless_of_the_time_of_import() {
+    let old = || vec![version(1), set("severity", "extreme"), add("countries", "LT")];
+    let update = edit(2, "UA", 1, &[1], vec![version(2), set("severity", "minor"), remove("countries", "LT")]);
+    let changes = [imported(1, 0, old()), from(Source::Import, update), imported(3, 9, old())];
+    let view = alert_of(&changes);
+    assert_eq!((view.severity, view.countries.len(), view.conflicts.len()), (Severity::Minor, 0, 0));
+    // The hidden value is not mistaken for a local edit by the next import.
+    let next = built(&changes).source_changes(&[alert_ops(), vec![set("severity", "moderate")]].concat(), false);
+    assert_eq!((next.ops, next.kept.len()), (vec![set("severity", "moderate")], 0));
+}
+
+#[test]
+fn first_serial_number_stays() {
+    let serial = |number: u8| vec![set("serial", &format!("UA-2026-00000{number}"))];
+    let view = alert_of(&[create(1, 0, serial(1)), create(2, 5, serial(2))]);
+    assert_eq!((view.serial.as_deref(), view.conflicts.len()), (Some("UA-2026-000001"), 0));
+}
+
+#[test]
+fn second_import_of_a_contact_does_not_undo_edits() {
+    let ops = || vec![set("name", "Duty desk"), add("groups", "energy")];
+    let ((record, first), (_, second)) = (contact_create(1, ops()), contact_create(3, ops()));
+    let edit = edit_of(record, 2, "UA", 0, &[1], vec![set("name", "Night desk"), remove("groups", "energy")]);
+    let changes = [from(Source::Import, first), edit, from(Source::Import, second)];
+    let Some(View::Contact(contact)) = built_of(record, &changes).view() else { panic!("not a contact") };
+    assert_eq!((contact.name.as_str(), contact.groups.len(), contact.conflicts.len()), ("Night desk", 0, 0));
 }

@@ -4,7 +4,7 @@
 const SOURCES: &[(&str, &str)] = &[
     ("authority", include_str!("../../src/authority.rs")),
     ("graph", include_str!("../../src/graph.rs")),
-    ("history", include_str!("../../src/history.rs")),
+    ("budget", include_str!("../../src/budget.rs")),
     ("effect", include_str!("../../src/effect.rs")),
     ("project", include_str!("../../src/project.rs")),
     ("record", include_str!("../../src/record.rs")),

@@ -1,10 +1,10 @@
 //! Convergence: the same changes yield the same record despite reordering, duplication and snapshot reloads.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
 use proptest::sample::Index;
-use vatra_model::change::{Change, Edit, Op, Source};
+use vatra_model::change::{ActorId, Change, Edit, Op, Seen, Source};
 use vatra_model::{ChangeId, Hlc, SectionId};
 use vatra_record::{ApplyOutcome, Record, RejectReason};
 
@@ -58,13 +58,14 @@ fn op() -> impl Strategy<Value = Op> {
     prop_oneof![4 => enum_values, 2 => numbers, 4 => sets, 1 => strange, 3 => response_ops]
 }
 
-/// One generated edit: author and section, dependencies as indices into the section's earlier changes, time, and
-/// operations.
-type Step = (u8, Vec<Index>, u64, Vec<Op>);
+/// One generated edit: author and section, dependencies as indices into the section's earlier changes, time,
+/// operations, and source with version vector entries, which need not be truthful.
+type Step = (u8, Vec<Index>, u64, Vec<Op>, (u8, Vec<(bool, u32)>));
 
 fn step() -> impl Strategy<Value = Step> {
     let deps = proptest::collection::vec(any::<Index>(), 0..3);
-    (0_u8..9, deps, 0_u64..6, proptest::collection::vec(op(), 0..5))
+    let seen = proptest::collection::vec((any::<bool>(), 0_u32..5), 0..2);
+    (0_u8..9, deps, 0_u64..6, proptest::collection::vec(op(), 0..5), (0_u8..4, seen))
 }
 
 /// Builds two creates, edits by UA and LT, and responses by PL and UA.
@@ -77,7 +78,7 @@ fn changes(steps: Vec<Step>) -> Vec<TestChange> {
     let mut generated = vec![create(1, 3, alert_ops()), create(2, 1, ops)];
     let mut sections: BTreeMap<SectionId, Vec<ChangeId>> = BTreeMap::new();
     sections.insert(SectionId::Core, vec![id(1), id(2)]);
-    for (number, (choice, picks, at, ops)) in (3_u8..).zip(steps) {
+    for (number, (choice, picks, at, ops, (source, seen))) in (3_u8..).zip(steps) {
         let (author, section) = match choice {
             0..=2 => ("UA", SectionId::Core),
             3 | 4 => ("LT", SectionId::Core),
@@ -97,7 +98,10 @@ fn changes(steps: Vec<Step>) -> Vec<TestChange> {
         if choice < 8 {
             earlier.push(id(number));
         }
-        let edit = Edit { record: joint_record(), section, deps, ops, source: Source::Person, audience: None };
+        let actor_of = |is_owner| ActorId::derive(&origin(member(if is_owner { "UA" } else { "LT" })), 0);
+        let seen = Seen { series: 0, actors: seen.into_iter().map(|(who, depth)| (actor_of(who), depth)).collect() };
+        let source = Source::from_number(u64::from(source % 3));
+        let edit = Edit { record: joint_record(), section, deps, seen, ops, source, audience: None };
         let hlc = Hlc(hlc(at).0 + u64::from(number % 2));
         generated.push(TestChange { id: id(number), author: member(author), hlc, change: Change::Edit(edit) });
     }
@@ -111,8 +115,7 @@ const REJECTED: ApplyOutcome = ApplyOutcome::Rejected(RejectReason::NotWriter);
 struct Outcome {
     view: Vec<u8>,
     heads: Vec<Vec<ChangeId>>,
-    derived: BTreeMap<ChangeId, [u8; 32]>,
-    history: Vec<u8>,
+    applied: BTreeSet<ChangeId>,
 }
 
 fn outcome(record: &Record) -> Outcome {
@@ -120,8 +123,7 @@ fn outcome(record: &Record) -> Outcome {
     Outcome {
         view: record.view().expect("the create was applied").canonical_bytes(),
         heads: sections.iter().map(|section| record.heads(*section)).collect(),
-        derived: record.derived_hashes(),
-        history: serde_json::to_vec(&record.history()).expect("serialises"),
+        applied: record.applied_changes(),
     }
 }
 

@@ -48,9 +48,6 @@ fn alert_with_conflicts_and_response_matches_golden_files() {
     let record = Record::from_changes(joint_record(), changes.iter().map(TestChange::authored));
     check(include_bytes!("../golden/conflicts.view.json"), &record.view().expect("an alert").canonical_bytes());
     check(include_bytes!("../golden/conflicts.edit.cbor"), &changes[2].change.encode());
-    let hashes: Vec<String> =
-        record.derived_hashes().iter().map(|(id, hash)| format!("{id} {}\n", hex::encode(hash))).collect();
-    check(include_bytes!("../golden/conflicts.derived.txt"), hashes.concat().as_bytes());
     assert_eq!(record.heads(SectionId::Core), [id(2), id(3)]);
 }
 

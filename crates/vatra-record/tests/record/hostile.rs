@@ -1,21 +1,14 @@
 //! Malicious changes must not cause a panic, grow a record without bound, or make an alert impossible to end.
 
 use proptest::prelude::*;
-use vatra_model::change::{Change, Edit, Op, Source, Value};
-use vatra_model::limits::{CHANGE_BYTES_MAX, CHANGE_OPS_MAX, SECTION_BYTES_MAX, SECTION_CHANGES_MAX};
+use vatra_model::change::{Change, Edit, Op, Seen, Source, Value};
+use vatra_model::limits::{CHANGE_BYTES_MAX, CHANGE_OPS_MAX, SECTION_BYTES_MAX, SECTION_HISTORY_MAX};
 use vatra_model::schema::enums::{AlertKind, AlertStatus, Severity, Tlp};
 use vatra_model::{ChangeId, SectionId};
 use vatra_record::{ApplyOutcome, LoadError, QuarantineReason, Record};
 
 use crate::support::*;
 use crate::unedited::any_op;
-
-/// Returns the id of the nth change in a long chain.
-fn link(n: usize) -> ChangeId {
-    let mut bytes = [0xcc; 16];
-    bytes[..8].copy_from_slice(&(n as u64).to_be_bytes());
-    ChangeId(bytes)
-}
 
 fn chained(n: usize, deps: Vec<ChangeId>, ops: Vec<Op>) -> TestChange {
     let change = Change::Edit(Edit {
@@ -24,54 +17,58 @@ fn chained(n: usize, deps: Vec<ChangeId>, ops: Vec<Op>) -> TestChange {
         deps,
         ops,
         source: Source::Person,
+        seen: Seen::default(),
         audience: None,
     });
     TestChange { id: link(n), change, ..edit(0, "UA", n as u64, &[], vec![]) }
 }
 
 #[test]
-fn section_at_size_limit_can_still_be_cancelled() {
-    let mut record = built(&[create(1, 0, alert_ops())]);
-    let text = "x".repeat(60_000);
-    let mut tip = id(1);
-    let mut verdicts = Vec::new();
-    for n in 0..SECTION_BYTES_MAX / 60_000 + 2 {
-        let signed = chained(n, vec![tip], vec![set("body", &text)]);
-        verdicts.push(record.apply(signed.authored()));
-        tip = signed.id;
+fn section_at_size_limit_can_still_be_cancelled_and_shrunk() {
+    let (text, fitting) = ("x".repeat(60_000), SECTION_BYTES_MAX / 60_020);
+    let mut changes = vec![create(1, 0, alert_ops())];
+    for n in 0..fitting + 2 {
+        let ops = vec![add_json("translations", &format!("l{n}"), &text)];
+        changes.push(chained(n, vec![changes[n].id], ops));
     }
-    assert_eq!(
-        verdicts.iter().filter(|verdict| **verdict == ApplyOutcome::Applied).count(),
-        SECTION_BYTES_MAX / 60_000
-    );
-    assert_eq!(verdicts.last(), Some(&ApplyOutcome::Quarantined(QuarantineReason::SectionFull)));
-    let cancel = chained(100, vec![tip], vec![set("status", "cancelled")]);
-    assert_eq!(record.apply(cancel.authored()), ApplyOutcome::Applied);
+    let mut record = built(&changes[..=fitting]);
+    assert!(record.members_near_limit()[&member("UA")] >= 97);
+    for excess in &changes[fitting + 1..] {
+        assert_eq!(record.apply(excess.authored()), ApplyOutcome::Quarantined(QuarantineReason::SectionFull));
+    }
+    // A replica that receives the changes in reverse order reaches the same verdicts.
+    let mut reversed = Record::new(joint_record());
+    changes.iter().rev().for_each(|change| _ = reversed.apply(change.authored()));
+    assert_eq!(reversed.applied_changes(), record.applied_changes());
+
+    write(&mut record, "LT", 100, vec![set("body", &text)]);
+    write(&mut record, "UA", 101, vec![set("status", "cancelled"), set("instruction", &text)]);
     assert_eq!(alert(&record).status, AlertStatus::Cancelled);
-    // The verdict depends only on the causal history, so a replica that receives the changes in reverse order agrees.
-    let quarantined: Vec<bool> = record.history().iter().map(|item| item.quarantined.is_some()).collect();
-    assert_eq!(quarantined.iter().filter(|is_quarantined| **is_quarantined).count(), 2);
+    write(&mut record, "UA", 102, (0..10).map(|n| remove("translations", &format!("l{n}"))).collect());
+    assert!(record.members_near_limit().is_empty());
+    write(&mut record, "UA", 103, vec![set("body", &text)]);
 }
 
 #[test]
-fn section_at_change_limit_can_still_be_cancelled() {
+fn section_at_history_limit_can_still_be_cancelled() {
     let mut record = built(&[create(1, 0, alert_ops())]);
-    let mut tip = id(1);
-    // Empty edits are the cheapest way to fill a section.
-    for n in 0..SECTION_CHANGES_MAX - 1 {
-        let signed = chained(n, vec![tip], vec![]);
+    // Removals of absent elements are the cheapest way to fill the history.
+    let (mut left, mut tip, mut n) = (SECTION_HISTORY_MAX - 1 - alert_ops().len(), id(1), 0);
+    while left > 0 {
+        let count = (left - 1).min(CHANGE_OPS_MAX);
+        let signed = chained(n, vec![tip], (0..count).map(|key| remove("related", &key.to_string())).collect());
         assert_eq!(record.apply(signed.authored()), ApplyOutcome::Applied);
-        tip = signed.id;
+        (left, tip, n) = (left - 1 - count, signed.id, n + 1);
     }
-    let more = chained(SECTION_CHANGES_MAX, vec![tip], vec![set("title", "One more")]);
+    assert_eq!(record.members_near_limit()[&member("UA")], 100);
+    let more = chained(n, vec![tip], vec![]);
     assert_eq!(record.apply(more.authored()), ApplyOutcome::Quarantined(QuarantineReason::SectionFull));
-    let cancel = chained(SECTION_CHANGES_MAX + 1, vec![more.id], vec![set("status", "cancelled")]);
+    let cancel = chained(n + 1, vec![more.id], vec![set("status", "cancelled")]);
     assert_eq!(record.apply(cancel.authored()), ApplyOutcome::Applied);
     let view = alert(&record);
-    assert_eq!((view.status, view.title.as_str()), (AlertStatus::Cancelled, "Grid control down"));
-    assert_eq!(view.version, [cancel.id]);
+    assert_eq!((view.status, view.version), (AlertStatus::Cancelled, vec![cancel.id]));
     // A concurrent change still fits, because its causal history is small.
-    let aside = chained(SECTION_CHANGES_MAX + 2, vec![id(1)], vec![set("title", "Aside")]);
+    let aside = chained(n + 2, vec![id(1)], vec![set("title", "Aside")]);
     assert_eq!(record.apply(aside.authored()), ApplyOutcome::Applied);
     let loaded = Record::load(&record.save()).expect("valid snapshot");
     assert_eq!(loaded.view(), record.view());

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
-use vatra_model::change::{Change, Edit, Source, record_id};
+use vatra_model::change::{Change, Edit, Seen, Source, record_id};
 use vatra_model::draft::{AlertDraft, AlertPatch, SetPatch};
-use vatra_model::limits::CHANGE_BYTES_MAX;
+use vatra_model::limits::{CHANGE_BYTES_MAX, SECTION_HISTORY_MAX};
 use vatra_model::schema::alert_elements::Indicator;
 use vatra_model::schema::{INDICATORS_FIRST, INDICATORS_MAX, INDICATORS_TOTAL_MAX};
 use vatra_model::{RecordId, SectionId};
@@ -39,11 +39,11 @@ impl TestNode {
 
     /// Returns all indicators of an alert: first those in the alert record, then those in its overflow records (parts).
     fn indicators(&self, id: RecordId) -> Vec<Indicator> {
-        let alert = self.alert(id);
+        let mut alert = self.alert(id);
         let parts = alert.active_parts().into_iter().filter_map(|part| self.records.get(&part.id)?.stored_part());
-        let mut seen = BTreeSet::new();
-        let all = alert.indicators.into_iter().chain(parts.flat_map(|part| part.view.indicators));
-        all.filter(|indicator| seen.insert(indicator.iid.clone())).collect()
+        alert.inline_parts(parts.map(|part| part.view).collect());
+        assert_eq!(alert.indicators_total, alert.indicators.len() as u64);
+        alert.indicators
     }
 
     /// Returns the changes that `author` writes for a patch. Their ids and timestamps start at `from`.
@@ -60,6 +60,7 @@ impl TestNode {
                 deps: alert.version.clone(),
                 ops,
                 source: Source::Person,
+                seen: Seen::default(),
                 audience: None,
             })
         };
@@ -135,7 +136,7 @@ fn small_patch_of_large_list_produces_small_edits() {
 }
 
 #[test]
-fn replacing_all_indicators_repeatedly_retires_full_overflow_records() {
+fn replacing_all_indicators_repeatedly_reuses_the_parts() {
     let (id, changes) = published(400);
     let mut node = TestNode::default();
     changes.iter().for_each(|change| node.apply(change));
@@ -149,7 +150,35 @@ fn replacing_all_indicators_repeatedly_retires_full_overflow_records() {
         assert_eq!(node.alert(id).indicators_total, 400);
     }
     let alert = node.alert(id);
-    assert!(alert.active_parts().len() < alert.all_parts().len(), "full parts must be retired");
+    assert_eq!(alert.active_parts(), alert.all_parts());
+}
+
+#[test]
+fn part_with_a_full_history_is_retired() {
+    let (id, changes) = published(300);
+    let mut node = TestNode::default();
+    changes.iter().for_each(|change| node.apply(change));
+    let mut stored: Vec<_> = node.records.values().filter_map(Record::stored_part).collect();
+    stored[0].history = SECTION_HISTORY_MAX;
+    let indicators = SetPatch::Change { add: vec![indicator(299, 1)], remove: Vec::new() };
+    let patch = AlertPatch { indicators, ..AlertPatch::default() };
+    let changes = patch.into_changes(member("UA"), &node.alert(id), &stored).expect("valid patch");
+    assert_eq!(changes.core, [[add_json("parts", "UA", "[null,200]")]]);
+    assert!(matches!(&changes.parts[..], [Change::Create(part)] if part.ops.len() == 200));
+}
+
+#[test]
+fn emptying_a_part_keeps_only_a_concurrent_addition() {
+    let (id, changes) = published(300);
+    let mut node = TestNode::default();
+    changes.iter().for_each(|change| node.apply(change));
+    let mut expected = draft(INDICATORS_FIRST).indicators;
+    let emptied = node.patch("UA", id, SetPatch::Exactly(expected.clone()), 100);
+    let added = node.patch("LT", id, SetPatch::Change { add: vec![indicator(900, 0)], remove: Vec::new() }, 200);
+    emptied.iter().chain(&added).for_each(|change| node.apply(change));
+    expected.push(indicator(900, 0));
+    assert!(node.alert(id).needs_recount);
+    assert_eq!(node.indicators(id), expected);
 }
 
 #[test]

@@ -19,7 +19,7 @@ fn reimport_applies_all_upstream_changes_if_record_has_no_local_edits() {
     let record = built(&[create(1, 0, before.clone())]);
     let now =
         source_ops(vec![set("severity", "extreme"), set("lang", "en"), add("countries", "UA"), add("countries", "PL")]);
-    let changes = record.source_changes(&before, &now, false);
+    let changes = record.source_changes(&now, false);
     let expected = [
         clear("body"),
         remove("countries", "LT"),
@@ -29,7 +29,7 @@ fn reimport_applies_all_upstream_changes_if_record_has_no_local_edits() {
     ];
     assert_eq!(changes.ops, expected);
     assert!(changes.kept.is_empty());
-    assert!(record.source_changes(&before, &before, false).ops.is_empty());
+    assert!(record.source_changes(&before, false).ops.is_empty());
 }
 
 #[test]
@@ -39,7 +39,7 @@ fn conflicting_local_edits_are_kept_and_reported() {
     let record = built(&[create(1, 0, before.clone()), edit(2, "UA", 1, &[1], by_hand)]);
     // The source, unaware of the local edit, changes the title and the body.
     let now = source_ops(vec![set("title", "Their words"), set("body", "Disconnect."), add("countries", "LT")]);
-    let changes = record.source_changes(&before, &now, false);
+    let changes = record.source_changes(&now, false);
     assert_eq!(changes.ops, [set("body", "Disconnect.")]);
     assert_eq!(changes.kept.into_iter().collect::<Vec<_>>(), ["title"]);
 }
@@ -83,7 +83,7 @@ fn reimport_applies_the_stricter_label() {
     let before = alert_ops();
     let record = built(&[create(1, 0, before.clone()), edit(2, "UA", 1, &[1], vec![set("tlp", "amber")])]);
     let merge = |label| {
-        let changes = record.source_changes(&before, &source_ops(vec![set("tlp", label)]), false);
+        let changes = record.source_changes(&source_ops(vec![set("tlp", label)]), false);
         (changes.ops, Vec::from_iter(changes.kept))
     };
     assert_eq!(merge("red"), (vec![set("tlp", "red")], vec![]), "a local label does not block a stricter one");

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use vatra_model::change::{Change, Create, Edit, IdSource, Op, RecordKind, Source, Value, record_id};
+use vatra_model::change::{Change, Create, Edit, IdSource, Op, RecordKind, Seen, Source, Value, record_id};
 use vatra_model::view::{AlertView, View};
-use vatra_model::{ChangeId, Hlc, MemberCode, NodeKey, RecordId, SectionId, WallMs};
-use vatra_record::{ApplyOutcome, AuthoredChange, Record};
+use vatra_model::{ChangeId, Hlc, Incarnation, MemberCode, NodeKey, RecordId, SectionId, WallMs};
+use vatra_record::{ApplyOutcome, AuthoredChange, Editor, Record};
 
 /// A change with its author, id and timestamp.
 #[derive(Clone, Debug)]
@@ -18,9 +18,14 @@ pub(crate) struct TestChange {
 
 impl TestChange {
     pub(crate) fn authored(&self) -> AuthoredChange<'_> {
-        let origin = NodeKey([self.author.padded()[0]; 32]);
+        let origin = origin(self.author);
         AuthoredChange { id: self.id, author: self.author, origin, hlc: self.hlc, change: &self.change }
     }
+}
+
+/// Returns the key of the member's node.
+pub(crate) fn origin(member: MemberCode) -> NodeKey {
+    NodeKey([member.padded()[0]; 32])
 }
 
 pub(crate) fn member(code: &str) -> MemberCode {
@@ -126,8 +131,38 @@ pub(crate) fn edit_in(
     ops: Vec<Op>,
 ) -> TestChange {
     let deps: BTreeSet<ChangeId> = deps.iter().map(|number| id(*number)).collect();
-    let edit = Edit { record, section, deps: deps.into_iter().collect(), ops, source: Source::Person, audience: None };
+    let edit = Edit {
+        record,
+        section,
+        deps: deps.into_iter().collect(),
+        ops,
+        source: Source::Person,
+        seen: Seen::default(),
+        audience: None,
+    };
     TestChange { id: id(number), author: member(author), hlc: hlc(at), change: Change::Edit(edit) }
+}
+
+/// Returns the id of the nth change in a long chain.
+pub(crate) fn link(n: usize) -> ChangeId {
+    let mut bytes = [0xcc; 16];
+    bytes[..8].copy_from_slice(&(n as u64).to_be_bytes());
+    ChangeId(bytes)
+}
+
+/// Builds the nth edit of a section as the node of `author` would, and applies it.
+pub(crate) fn write_in(record: &mut Record, section: SectionId, author: &str, n: usize, ops: Vec<Op>) -> TestChange {
+    let author = member(author);
+    let editor = Editor { member: author, node: origin(author), incarnation: Incarnation(1) };
+    let change = Change::Edit(record.new_edit(editor, section, ops).expect("the edit is within the limits"));
+    let signed = TestChange { id: link(n), author, hlc: hlc(n as u64), change };
+    assert_eq!(record.apply(signed.authored()), ApplyOutcome::Applied, "edit {n}");
+    signed
+}
+
+/// Builds the nth edit of the core section as the node of `author` would, and applies it.
+pub(crate) fn write(record: &mut Record, author: &str, n: usize, ops: Vec<Op>) -> TestChange {
+    write_in(record, SectionId::Core, author, n, ops)
 }
 
 /// Builds the joint record from `changes`, asserting that each is applied.

@@ -90,9 +90,19 @@ fn close(args: &CloseArgs, verb: &str, done: &str, target: &Target, out: &mut Pr
     Ok(Exit::Success)
 }
 
+/// Warns if the receipt of a write reports that the record is close to its size or history limit.
+pub(super) fn warn_if_near_limit(receipt: &Value) {
+    if let Some(percent) = receipt.get("limit_used_percent").and_then(Value::as_u64) {
+        print::warning(&format!(
+            "the record is at {percent}% of its size or history limit; remove content, or continue in a new record"
+        ));
+    }
+}
+
 /// Prints the result of a successful write: the API response with `--json`, otherwise `summary` and the stream
 /// position.
 fn print_write_result(response: &Value, summary: &str, out: &mut Printer) -> anyhow::Result<()> {
+    warn_if_near_limit(response);
     if let Some(members) = response.get("without_key") {
         print::warning(&format!(
             "cannot be decrypted by {}: each is listed in sealing.hold, has left the federation, or has no usable \

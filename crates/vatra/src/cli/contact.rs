@@ -215,6 +215,7 @@ fn read_base(file: Option<&PathBuf>) -> anyhow::Result<Map<String, Value>> {
 }
 
 fn print_result(response: &Value, summary: &str, out: &mut Printer) -> anyhow::Result<Exit> {
+    super::alert::warn_if_near_limit(response);
     if out.is_json() {
         out.json(response)?
     } else {

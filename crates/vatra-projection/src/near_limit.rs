@@ -1,0 +1,53 @@
+//! Index of the records in which a member is close to a section limit. Receipts and `vatra doctor` warn from it.
+
+use std::collections::BTreeMap;
+
+use vatra_model::{MemberCode, RecordId};
+use vatra_record::Record;
+use vatra_store::{Commit, PAGE_ROWS_MAX, ReadError, Snapshot};
+
+/// Key prefix of the index rows. The record ID follows. The value is a JSON object of percentages by member.
+const PREFIX: &[u8] = b"near-limit/";
+
+fn key(record: RecordId) -> Vec<u8> {
+    [PREFIX, &record.0].concat()
+}
+
+fn decode(row: &[u8], member: MemberCode) -> Option<u8> {
+    serde_json::from_slice::<BTreeMap<MemberCode, u8>>(row).ok()?.remove(&member)
+}
+
+/// Adds the update of the row of `record` to `commit`, if there is any.
+pub(crate) fn update(snapshot: &Snapshot, commit: &mut Commit, record: &Record) {
+    let (key, members) = (key(record.id()), record.members_near_limit());
+    if !members.is_empty() {
+        commit.index.push((key, serde_json::to_vec(&members).ok()));
+    } else if !matches!(snapshot.index(&key), Ok(None)) {
+        commit.index.push((key, None));
+    }
+}
+
+/// Returns the percentage of a section limit that `member` has used in `record`, if it warrants a warning.
+///
+/// An unreadable row counts as absent. The next change of the record rewrites it.
+#[must_use]
+pub fn percent(snapshot: &Snapshot, record: RecordId, member: MemberCode) -> Option<u8> {
+    decode(&snapshot.index(&key(record)).ok()??, member)
+}
+
+/// Returns the records in which `member` is close to a section limit, including ended and removed ones.
+///
+/// # Errors
+/// Fails if the store cannot be read.
+pub fn records(snapshot: &Snapshot, member: MemberCode) -> Result<Vec<RecordId>, ReadError> {
+    let (mut records, mut after) = (Vec::new(), None);
+    loop {
+        let page = snapshot.index_with_prefix(PREFIX, after.as_deref(), PAGE_ROWS_MAX)?;
+        let own = page.rows.iter().filter(|(_, row)| decode(row, member).is_some());
+        records.extend(own.filter_map(|(key, _)| RecordId::from_slice(key.strip_prefix(PREFIX)?)));
+        match page.last {
+            Some(last) if page.has_more => after = Some(last),
+            _ => return Ok(records),
+        }
+    }
+}
