@@ -85,9 +85,10 @@ impl Projector {
     }
 
     fn recounted_view(&self, round: &Round<'_>, alert: RecordId) -> Result<Option<View>> {
+        let with_charter = |view: View| round.with_charter(&view).unwrap_or(view);
         let read = |record| match round.records.get(&record) {
-            Some(RecordState { record: Some(loaded), .. }) => Ok(loaded.view()),
-            Some(state) => Ok(round.materialize(&self.views, state.fresh, record)?.view()),
+            Some(RecordState { record: Some(loaded), .. }) => Ok(loaded.view().map(with_charter)),
+            Some(state) => Ok(round.materialize(&self.views, state.fresh, record)?.view().map(with_charter)),
             None => self.views.view(&round.snapshot, record),
         };
         let Some(mut view) = read(alert)? else { return Ok(None) };
