@@ -231,6 +231,7 @@ impl NodeCore {
             created: false,
             kept_fields: Vec::new(),
             without_key: Vec::new(),
+            limit_used_percent: None,
         }
     }
 }
