@@ -250,6 +250,10 @@ impl Replica {
             // The stranded entries were sent to peers without this one.
             self.stranded.resend(now, log, &mut self.peers);
         }
+        if seq.0 < height {
+            // A peer that asked for this entry got an empty response, and no longer trusts the height that it had heard.
+            self.announce_logs(now, &[log]);
+        }
         effects.push(Effect::Event(Event::Repaired { log, seq }));
     }
 
