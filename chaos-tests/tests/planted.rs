@@ -254,6 +254,19 @@ fn retroactive_revocation(setup: Setup) -> Vec<String> {
     all_violations(world, Vec::new())
 }
 
+/// Erases one of two active alerts.
+fn erasure(setup: Setup) -> Vec<String> {
+    let mut world = World::new(setup);
+    world.run_for(1_000);
+    let ops = vec![world.import_op(0, 1, 1), world.import_op(0, 2, 1)];
+    let receipt = world.call(0, ops).remove(0).expect("the item is new");
+    world.settle(5_000);
+    world.erase(0, receipt.record);
+    world.run_for(1_000);
+    world.settle(5_000);
+    all_violations(world, Vec::new())
+}
+
 fn setup(seed: u64) -> Setup {
     Setup { fidelity: Fidelity::Fast, ..Setup::new(seed, 4) }
 }
@@ -302,6 +315,8 @@ injected_bug_tests! {
     decoder_panic_is_caught: DecoderPanics, ["O4"], corrupt_link;
     dropped_sync_outputs_are_caught: SyncOutputsDropped, ["L1"], crashes;
     visible_revoked_change_is_caught: RevokedStaysVisible, ["S11"], retroactive_revocation;
+    wrong_erasure_is_caught: WrongRecordErased, ["S13"], erasure;
+    missing_retraction_event_is_caught: RetractionNotEmitted, ["S8"], erasure;
 }
 
 macro_rules! control_tests {
@@ -316,6 +331,7 @@ macro_rules! control_tests {
 }
 
 control_tests! {
+    erasure_passes_without_bug: erasure;
     crashes_pass_without_bug: crashes;
     torn_writes_pass_without_bug: torn_writes;
     cut_and_heal_passes_without_bug: cut_and_heal;

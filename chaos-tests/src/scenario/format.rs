@@ -159,6 +159,13 @@ pub enum SwarmKind {
     Bundle,
     Rot,
     Revoke,
+    Import,
+    Erase,
+    Rekey,
+    RotateKey,
+    Retention,
+    ReplaceRoot,
+    Leave,
 }
 
 /// Selection of the core: the nodes that are healed in the liveness phase and must converge.

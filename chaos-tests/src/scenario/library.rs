@@ -50,6 +50,8 @@ library!(
     "swarm",
     "backup-restore",
     "cnw-replay",
+    "deletion",
+    "key-changes",
     "rolling-upgrade",
     "root-key-lost",
     "bad-readers",

@@ -5,6 +5,7 @@ mod counters;
 mod deadlines;
 mod node_faults;
 mod phases;
+mod records;
 mod setup;
 mod simulation;
 mod steady_state;

@@ -20,8 +20,17 @@ const TORN_PERMILLE: u32 = 300;
 /// Probability, in thousandths, that bit rot affects index rows instead of entries.
 const INDEX_ROT_PERMILLE: u32 = 300;
 
-/// All kinds of fault. Their order determines which scenario a seed generates.
-const KINDS: [SwarmKind; 16] = [
+/// Probability, in thousandths, that a generated scenario includes operations as well as faults.
+const OPERATIONS_PERMILLE: u32 = 500;
+
+/// The operations on records and keys that recur. They have their own schedule, so that they do not displace faults.
+const OPERATIONS: [SwarmKind; 4] = [SwarmKind::Import, SwarmKind::Erase, SwarmKind::Rekey, SwarmKind::RotateKey];
+
+/// The kinds that occur only once per run, so that the federation does not run out of members.
+const ONCE: [SwarmKind; 4] = [SwarmKind::Revoke, SwarmKind::Retention, SwarmKind::ReplaceRoot, SwarmKind::Leave];
+
+/// The kinds of fault that recur. Their order determines which scenario a seed generates.
+const KINDS: [SwarmKind; 15] = [
     SwarmKind::Partition,
     SwarmKind::OneWay,
     SwarmKind::Flap,
@@ -37,7 +46,6 @@ const KINDS: [SwarmKind; 16] = [
     SwarmKind::Rot,
     SwarmKind::Rollback,
     SwarmKind::Byz,
-    SwarmKind::Revoke,
 ];
 
 fn spans(low: u64, high: u64) -> Between<Span> {
@@ -50,17 +58,19 @@ pub fn steps(swarm: &Swarm, scenario: &Scenario, rng: &mut SimRng) -> Vec<Step> 
     let quiet = share_of(scenario.duration, swarm.quiet);
     let end = Span(scenario.duration.0.saturating_sub(quiet.0));
     let mut steps = Vec::new();
-    let mut at = sample_span(rng, swarm.period);
-    let kinds: Vec<SwarmKind> = swarm.kinds.iter().copied().filter(|kind| *kind != SwarmKind::Revoke).collect();
-    while at < end {
-        if let Some(kind) = rng.pick(&kinds).copied() {
+    for group in [&KINDS[..], &OPERATIONS] {
+        let kinds: Vec<SwarmKind> = swarm.kinds.iter().copied().filter(|kind| group.contains(kind)).collect();
+        let mut at = sample_span(rng, swarm.period);
+        while let Some(kind) = rng.pick(&kinds).copied().filter(|_| at < end) {
             steps.extend(fault(kind, at, scenario, rng));
+            at = Span(at.0 + sample_span(rng, swarm.period).0);
         }
-        at = Span(at.0 + sample_span(rng, swarm.period).0);
     }
-    if swarm.kinds.contains(&SwarmKind::Revoke) {
-        let at = Span(rng.between(scenario.duration.0 / 5, scenario.duration.0 * 4 / 5));
-        steps.extend(fault(SwarmKind::Revoke, at, scenario, rng));
+    for kind in ONCE.into_iter().filter(|kind| swarm.kinds.contains(kind)) {
+        // Retention starts early, so that there is time to prune.
+        let (first, last) = if kind == SwarmKind::Retention { (0, 1) } else { (1, 4) };
+        let at = Span(rng.between(scenario.duration.0 * first / 5, scenario.duration.0 * last / 5));
+        steps.extend(fault(kind, at, scenario, rng));
     }
     steps
 }
@@ -121,10 +131,22 @@ fn fault(kind: SwarmKind, at: Span, scenario: &Scenario, rng: &mut SimRng) -> Ve
             let is_index = SimRng::new(scenario.seed, &format!("rot at {at}")).permille(INDEX_ROT_PERMILLE);
             (None, Action::Bitflip { count, node, rows: is_index.then_some(Rows::Index) })
         }
-        // Generated only once per run, so that the federation does not run out of members.
-        SwarmKind::Revoke => {
-            let hostile = rng.pick(&scenario.mesh.byzantine).cloned().filter(|_| rng.permille(700));
-            (None, Action::Revoke { key: hostile.map_or(node, |name| Nodes::one(&name)) })
+        SwarmKind::Revoke => (None, Action::Revoke { key: suspect(scenario, rng) }),
+        SwarmKind::ReplaceRoot => (None, Action::ReplaceRoot { node: suspect(scenario, rng) }),
+        SwarmKind::Leave => (None, Action::Leave { node: suspect(scenario, rng) }),
+        SwarmKind::Retention => {
+            let grace = rng.permille(700).then_some(spans(SECOND, 10 * SECOND));
+            (None, Action::Retention { grace, period: spans(2 * SECOND, 15 * SECOND) })
+        }
+        SwarmKind::Rekey => (None, Action::Rekey { node }),
+        SwarmKind::RotateKey => (None, Action::RotateKey { node }),
+        SwarmKind::Erase => (None, Action::Erase { alerts: Some(Count(rng.between(1, 4))), node }),
+        SwarmKind::Import => {
+            let import = Action::ImportSource { items: None, node: Nodes::Random(2) };
+            return vec![
+                step(at, None, import),
+                step(later(rng.below(2_000)), None, Action::Cancel { alerts: None, node }),
+            ];
         }
         SwarmKind::Bundle => {
             let import = Action::Import { damage: None, name: None, node: node.clone(), times: None };
@@ -132,6 +154,12 @@ fn fault(kind: SwarmKind, at: Span, scenario: &Scenario, rng: &mut SimRng) -> Ve
         }
     };
     vec![step(at, duration, action)]
+}
+
+/// Selects the node whose right to write ends: usually a Byzantine one, if there is any.
+fn suspect(scenario: &Scenario, rng: &mut SimRng) -> Nodes {
+    let hostile = rng.pick(&scenario.mesh.byzantine).cloned().filter(|_| rng.permille(700));
+    hostile.map_or(Nodes::Random(1), |name| Nodes::one(&name))
 }
 
 fn random_partition(rng: &mut SimRng) -> Action {
@@ -170,10 +198,9 @@ pub fn scenario(seed: u64) -> Scenario {
     let nodes: Vec<String> = (1..=count).map(|number| format!("n{number}")).collect();
     let topologies = [Topology::Full, Topology::Full, Topology::Ring, Topology::Line, Topology::Star];
     let topology = rng.pick(&topologies).copied().unwrap_or_default();
-    let regular_kinds: Vec<SwarmKind> = KINDS.into_iter().filter(|kind| *kind != SwarmKind::Revoke).collect();
-    let mut kinds: Vec<SwarmKind> = regular_kinds.iter().copied().filter(|_| rng.permille(500)).collect();
+    let mut kinds: Vec<SwarmKind> = KINDS.into_iter().filter(|_| rng.permille(500)).collect();
     if kinds.is_empty() {
-        kinds.extend(rng.pick(&regular_kinds));
+        kinds.extend(rng.pick(&KINDS));
     }
     // Require a full mesh: a Byzantine node that is the only path between others could withhold anything.
     let hostile = kinds.contains(&SwarmKind::Byz) && count >= 4 && topology == Topology::Full;
@@ -222,6 +249,13 @@ pub fn scenario(seed: u64) -> Scenario {
     };
     if let Some(swarm) = generated.swarm.as_mut().filter(|_| revokes && rng.permille(300)) {
         swarm.kinds.push(SwarmKind::Revoke);
+    }
+    if let Some(swarm) = generated.swarm.as_mut().filter(|_| rng.permille(OPERATIONS_PERMILLE)) {
+        swarm.kinds.extend(OPERATIONS.into_iter().chain([SwarmKind::Retention]).filter(|_| rng.permille(600)));
+        swarm.kinds.retain(|kind| *kind != SwarmKind::Import);
+        // At least two members must remain, even after a revocation.
+        let ends_membership = rng.pick(&[SwarmKind::ReplaceRoot, SwarmKind::Leave]).copied();
+        swarm.kinds.extend(ends_membership.filter(|_| revokes && count >= 4 && rng.permille(600)));
     }
     generated
 }

@@ -325,6 +325,11 @@ pub const INVARIANTS: &[Invariant] = &[
         "the HLC timestamps along each log",
     ),
     invariant(
+        "S13",
+        "deletion: only its owner hides an active alert, and an erased or cancelled import never returns",
+        "the visible alerts of each node against the operations that clients requested",
+    ),
+    invariant(
         "L1",
         "availability: a node with a working disk responds to writes",
         "that every write completes within 1 s",

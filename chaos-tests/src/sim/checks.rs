@@ -7,6 +7,7 @@ pub mod p2_durability;
 
 pub mod s11_revocation;
 pub mod s12_clocks;
+pub mod s13_deletion;
 pub mod s1_acknowledged;
 pub mod s2_views;
 pub mod s3_no_forgery;
@@ -36,8 +37,8 @@ use crate::sim::world::World;
 
 /// Codes of all checked invariants. A violation message contains its code in parentheses.
 pub const CODES: &[&str] = &[
-    "S1", "S2", "S3", "S4", "S5", "S6", "S7", "S8", "S9", "S11", "S12", "L1", "L2", "L3", "L4", "R1", "R2", "R3", "R4",
-    "O1", "O4", "P2",
+    "S1", "S2", "S3", "S4", "S5", "S6", "S7", "S8", "S9", "S11", "S12", "S13", "L1", "L2", "L3", "L4", "R1", "R2",
+    "R3", "R4", "O1", "O4", "P2",
 ];
 
 /// Returns the invariant code in a violation message, if there is one.
@@ -60,6 +61,7 @@ pub fn all(world: &World) -> Vec<String> {
     violations.extend(s9_sealed::check(world));
     violations.extend(s11_revocation::check(world));
     violations.extend(s12_clocks::check(world));
+    violations.extend(s13_deletion::check(world));
     violations.extend(r2_disk::check_accounting(world));
     violations
 }

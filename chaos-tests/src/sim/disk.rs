@@ -316,7 +316,7 @@ impl Image {
     }
 
     /// Returns the end that a revocation sets for `log`, or `None` if its key is not revoked.
-    fn end_of(&self, log: &LogId) -> Option<LogEnd> {
+    pub(crate) fn end_of(&self, log: &LogId) -> Option<LogEnd> {
         self.revoking_charter.as_ref()?.log_end(*self.origins.get(log)?, log)
     }
 

@@ -4,7 +4,7 @@ use vatra_model::certificate::{NodeCertificate, SignedCertificate};
 use vatra_model::charter::{
     Charter, CharterEpoch, CharterMember, Cut, MemberCut, MemberRole, OwnRevocation, Revocation, SignedEpoch,
 };
-use vatra_model::{EntryHash, LogId, MemberCode, NodeKey, RootKey, Secret, Seq, WallMs};
+use vatra_model::{EntryHash, LogId, MemberCode, NodeKey, Secret, Seq, WallMs};
 use vatra_seal::{SealingKeys, public_key};
 
 use crate::sim::rng;
@@ -100,30 +100,54 @@ impl Federation {
     /// Adds another node to the member with index `member`, and returns the index of the new site.
     pub fn add_site(&mut self, member: usize) -> usize {
         let index = self.sites.len();
-        self.sites.push(self.certify(&self.sites[member], format!("node-{index}"), &format!("site {index}")));
+        self.sites.push(self.certify(
+            &self.sites[member],
+            &self.roots[member],
+            format!("node-{index}"),
+            &format!("site {index}"),
+        ));
         index
     }
 
     /// Returns `site` with a new node key and the newest charter. `generation` distinguishes its successive keys.
     pub(crate) fn with_new_key(&self, site: &Site, generation: u64) -> Site {
-        self.certify(site, site.certificate.certificate().node.clone(), &format!("{} {generation}", site.key))
+        self.certify(
+            site,
+            self.root_of(site.member),
+            site.certificate.certificate().node.clone(),
+            &format!("{} {generation}", site.key),
+        )
     }
 
-    /// Returns a copy of `site` named `node`, with a key derived from `purpose` that the current root key certifies.
-    fn certify(&self, site: &Site, node: String, purpose: &str) -> Site {
+    /// Returns another node of the member of `site`, certified with the root key with which that member was founded.
+    pub(crate) fn certify_with_first_root(&self, site: &Site, number: u64) -> Site {
+        let root = root(&self.name, self.seed, self.index_of(site.member));
+        self.certify(site, &root, format!("thief-{number}"), &format!("thief {number} at {}", site.key))
+    }
+
+    /// Returns a copy of `site` named `node`, with a key derived from `purpose` that `root` certifies.
+    fn certify(&self, site: &Site, root: &Secret, node: String, purpose: &str) -> Site {
         let secret = rng::derive_bytes(self.seed, &format!("{} key of {purpose}", self.name));
         let key = Secret::from_seed(&secret).node_key();
         let certificate = NodeCertificate { node, key, ..site.certificate.certificate().clone() };
-        let certificate = certificate.sign(self.root_of(site.member)).expect("the site and node names are valid");
+        let certificate = certificate.sign(root).expect("the site and node names are valid");
         Site { secret, key, certificate, charter: self.charter.clone(), ..site.clone() }
     }
 
-    /// Generates a new root key for `member` and returns its public half, which the next epoch must list.
-    pub(crate) fn new_root(&mut self, member: MemberCode) -> RootKey {
-        let purpose = format!("{} root of {member} after epoch {}", self.name, self.charter.current().epoch);
-        let index = self.index_of(member);
-        self.roots[index] = Secret::from_seed(&rng::derive_bytes(self.seed, &purpose));
-        self.roots[index].root_key()
+    /// Appends an epoch that gives a member a new root key and a new sealing key, and returns the sealing secret.
+    pub(crate) fn replace_root(&mut self, cut: MemberCut) -> [u8; 32] {
+        let purpose = format!("{} {} after epoch {}", self.name, cut.member, self.charter.current().epoch);
+        let [root, sealing] = ["root", "sealing"].map(|key| rng::derive_bytes(self.seed, &format!("{purpose} {key}")));
+        let index = self.index_of(cut.member);
+        self.roots[index] = Secret::from_seed(&root);
+        let keys = (self.roots[index].root_key(), public_key(&sealing));
+        self.next_epoch(|epoch| {
+            for listed in epoch.members.iter_mut().filter(|listed| listed.code == cut.member) {
+                (listed.root, listed.sealing) = keys;
+            }
+            epoch.cuts = vec![cut];
+        });
+        sealing
     }
 
     /// Returns the charter listing with which the member with index `member` joins.

@@ -6,6 +6,7 @@
 
 mod entries;
 mod messages;
+mod stolen_keys;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -73,6 +74,9 @@ acts! {
     WrongCertificates "wrong_certificates" "Sends certificates with an unauthorised signature"
     ClaimNodes "claim_nodes" "Certifies other nodes as its own member's, relays their logs under those certificates and drops their beacons"
     WriteOn "write_on" "Keeps signing entries, whether or not it is authorised"
+    ForgeErasure "forge_erasure" "Signs erasures of random changes of its own member and of others"
+    ForgeCheckpoint "forge_checkpoint" "Signs checkpoints that prune the active alerts of its own member and of others"
+    CertifyNode "certify_node" "Publishes as new nodes, certified with its member's first root key even after that key has been replaced"
 }
 
 impl Act {
@@ -97,6 +101,8 @@ impl Act {
                 | Act::MissingDeps
                 | Act::ClockLies
                 | Act::WriteOthers
+                | Act::ForgeErasure
+                | Act::ForgeCheckpoint
         )
     }
 }
@@ -123,7 +129,9 @@ impl World {
     pub fn make_hostile(&mut self, node: usize, acts: &[Act]) {
         let secret = Secret::from_seed(&self.nodes[node].site.secret).with_scheme(self.setup.scheme());
         let rng = SimRng::new(self.setup.seed, &format!("hostile {node}"));
-        let hostile = HostileNode { acts: acts.to_vec(), rng, secret, old_beacon: None, count: 0, last: None };
+        // Keep the count, so that the titles and keys of later acts differ from earlier ones.
+        let count = self.hostile.get(&node).map_or(0, |hostile| hostile.count);
+        let hostile = HostileNode { acts: acts.to_vec(), rng, secret, old_beacon: None, count, last: None };
         let is_new = self.hostile.insert(node, hostile).is_none();
         if is_new {
             self.schedule(self.now_us + ACT_US.0, Event::Act { node });
@@ -133,7 +141,12 @@ impl World {
     /// Returns the logs whose origin is a hostile node.
     #[must_use]
     pub fn hostile_logs(&self) -> BTreeSet<LogId> {
-        let keys: Vec<_> = self.hostile.keys().map(|node| self.nodes[*node].key()).collect();
+        let keys: Vec<_> = self
+            .hostile
+            .keys()
+            .map(|node| self.nodes[*node].key())
+            .chain(self.stolen_root_keys.iter().copied())
+            .collect();
         let of_node = |node: &crate::sim::node::Node| -> Vec<LogId> {
             let disk = node.disk.durable();
             let is_hostile = |log: &&LogId| disk.origin(log).is_some_and(|(_, origin)| keys.contains(&origin));
@@ -250,6 +263,9 @@ impl World {
             Act::WrongCertificates => self.send_wrong_certificates(node, hostile),
             Act::ClaimNodes => return self.claim_nodes(node),
             Act::WriteOn => self.keep_writing(node, hostile),
+            Act::ForgeErasure => self.forge_erasure(node, hostile),
+            Act::ForgeCheckpoint => self.forge_checkpoint(node, hostile),
+            Act::CertifyNode => self.certify_node(node, hostile),
             // These attacks only rewrite or drop the replica's messages.
             Act::ClaimNothing | Act::NeverAnswer | Act::Withhold | Act::HollowOut | Act::StaleBeacons => return,
         }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use vatra_model::{NodeKey, Scheme, SignatureBytes};
 use vatra_node::core::Output;
+use vatra_node::core::local::LocalOp;
 
 use crate::sim::signatures::KeyedHash;
 use crate::sim::world::{Setup, World};
@@ -66,6 +67,10 @@ pub enum Bug {
     SyncOutputsDropped,
     /// Changes that a revocation retracts stay visible.
     RevokedStaysVisible,
+    /// An erasure removes another alert than the requested one.
+    WrongRecordErased,
+    /// Subscribers are not notified when an alert is retracted or erased.
+    RetractionNotEmitted,
 }
 
 impl Setup {
@@ -95,6 +100,17 @@ impl Setup {
 }
 
 impl World {
+    /// Redirects each erasure in `ops` to another alert of the node's member, if that bug is injected.
+    pub(crate) fn misdirect_erasures(&self, node: usize, mut ops: Vec<LocalOp>) -> Vec<LocalOp> {
+        for op in ops.iter_mut().filter(|_| self.has_bug(Bug::WrongRecordErased)) {
+            if let LocalOp::Erase { record, .. } = op {
+                let mut own = self.monitor.intents.alerts_of(self.nodes[node].site.member).map(|(other, _)| other);
+                *record = own.find(|other| other != record).unwrap_or(*record);
+            }
+        }
+        ops
+    }
+
     /// Executes the outputs that an injected bug releases before their batch is durable, and returns the others.
     pub(crate) fn execute_early_outputs(&mut self, index: usize, outputs: Vec<Output>) -> Vec<Output> {
         let is_early = |output: &Output| match output {

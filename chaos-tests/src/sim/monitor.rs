@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::sim::checks::s1_acknowledged::EntryKey;
 use crate::sim::checks::{
     l1_local_writes, l3_no_storm, l4_recovery, o1_corruption, r1_memory, r2_disk, r3_queues, s6_session, s8_stream,
+    s11_revocation, s13_deletion,
 };
 use crate::sim::world::World;
 
@@ -26,8 +27,14 @@ pub struct Monitor {
     pub sessions: Vec<s6_session::Session>,
     /// S11: entries past the end of a revoked log, which must be kept as evidence.
     pub evidence: Vec<BTreeSet<EntryKey>>,
+    /// S11: the cuts that removals and root key replacements were meant to make.
+    pub cuts: Vec<s11_revocation::IntendedCut>,
+    /// S13: what clients requested and nodes acknowledged.
+    pub intents: s13_deletion::Intents,
     /// S8: one subscriber per node.
     pub subscribers: Vec<s8_stream::Subscriber>,
+    /// S13: peak number of erased or pruned changes on any disk.
+    pub hidden_changes_max: usize,
     /// R1: peak bytes buffered by any core.
     pub core_bytes_max: usize,
     /// R3: peak number of frames queued in one direction of any link.
@@ -78,6 +85,8 @@ impl World {
             return;
         }
         self.monitor.next_check_us = self.now_us + CHECK_INTERVAL_US;
+        let hidden = self.nodes.iter().map(|node| node.disk.durable().hidden_changes().len());
+        self.monitor.hidden_changes_max = hidden.fold(self.monitor.hidden_changes_max, usize::max);
         let mut violations = l1_local_writes::check(self);
         violations.extend(l3_no_storm::check(self));
         violations.extend(l4_recovery::check(self));

@@ -131,6 +131,8 @@ pub struct World {
     pub(crate) twins: BTreeMap<NodeKey, Vec<usize>>,
     /// Byzantine nodes, by index.
     pub(crate) hostile: BTreeMap<usize, HostileNode>,
+    /// Node keys that Byzantine nodes have certified with the root keys of their members.
+    pub(crate) stolen_root_keys: BTreeSet<NodeKey>,
     pub(crate) index: BTreeMap<NodeKey, usize>,
     pub(crate) links: Links,
     pub(crate) now_us: u64,
@@ -188,6 +190,7 @@ impl World {
             monitor: Monitor::default(),
             twins: BTreeMap::new(),
             hostile: BTreeMap::new(),
+            stolen_root_keys: BTreeSet::new(),
             tally: Tally::default(),
             latencies: Latencies::default(),
             replica_events: Vec::new(),

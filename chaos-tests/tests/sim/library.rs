@@ -100,4 +100,7 @@ library!(
     swarm_passes "swarm",
     backup_restore_passes "backup-restore",
     cnw_replay_passes "cnw-replay",
+    deletion_passes "deletion",
+    key_changes_passes "key-changes",
+    root_key_lost_passes "root-key-lost",
 );

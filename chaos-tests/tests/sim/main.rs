@@ -9,6 +9,7 @@ mod forks;
 mod hostile;
 mod key_announcements;
 mod library;
+mod lifecycle;
 mod merging;
 mod meshes;
 mod nodes;

@@ -155,7 +155,7 @@ fn unexercised_invariants_are_reported_as_not_tested() {
     };
     let quiet = untested("");
     // R2 and R4 are never checked if a member may be hostile.
-    let never = ["L4", "O1", "R2", "R4", "S11", "S12", "S5", "S6", "S9"];
+    let never = ["L4", "O1", "R2", "R4", "S11", "S12", "S13", "S5", "S6", "S9"];
     assert_eq!(quiet.keys().map(String::as_str).collect::<Vec<_>>(), never);
     assert_eq!(quiet["S5"], "no log was forked");
     let byz = |at: &str, act: &str| step(at, &format!("do = \"byz\"\nnode = \"e\"\nact = \"{act}\""));
@@ -166,6 +166,7 @@ fn unexercised_invariants_are_reported_as_not_tested() {
         (step("5s", "do = \"bitflip\"\nnode = \"c\""), &["O1"]),
         (step("5s", "do = \"clock\"\nnode = \"c\"\njump = \"-1h\""), &["S12"]),
         (byz("5s", "clock_lies"), &["S12"]),
+        (step("5s", "do = \"erase\"\nnode = \"*\""), &["S13"]),
         (byz("5s", "equivocate"), &["S5"]),
         (format!("{}{isolate}{revoke}", byz("4s", "write_on")), &["S11"]),
     ] {

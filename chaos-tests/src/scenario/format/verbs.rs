@@ -339,6 +339,17 @@ verbs! {
     }
     /// replaces a member's lost root key; the other members sign an epoch with the new key, which certifies its node
     ReplaceRoot = "replace_root", No { node: Nodes }
+    /// replaces the key of a node and restarts it; has no effect until a peer has confirmed that its logs are complete
+    RotateKey = "rotate_key", No { node: Nodes }
+    /// rotates the sealing key of a member and restarts its node
+    Rekey = "rekey", No { node: Nodes }
+    /// signs an epoch that sets the retention period, after which ended alerts are pruned
+    Retention = "retention", No {
+        /// time between hiding a record and deleting its bytes, rounded up to seconds (default: unchanged)
+        grace: Option<Between<Span>>,
+        /// time for which ended alerts are kept, rounded up to seconds
+        period: Between<Span>,
+    }
     /// exports the entries of a node to a bundle for offline transfer
     Bundle = "bundle", No { name: Option<Label>, node: Nodes }
     /// imports a bundle created by a "bundle" step
@@ -361,6 +372,24 @@ verbs! {
         size: Option<Bytes>,
         /// deadline for the alerts to be visible on all running nodes; without it, delivery is not checked
         within: Option<Between<Span>>,
+    }
+    /// imports a new revision of the same source items, as a daily feed does
+    ImportSource = "import_source", No {
+        /// number of items in the source (default: 3)
+        items: Option<Count<1, 1_000>>,
+        node: Nodes,
+    }
+    /// cancels random alerts of the node's member, about half of them imported
+    Cancel = "cancel", No {
+        /// number of alerts to select (default: 1)
+        alerts: Option<Count<1, 1_000>>,
+        node: Nodes,
+    }
+    /// erases random alerts of the node's member, about half of them imported
+    Erase = "erase", No {
+        /// number of alerts to select (default: 1)
+        alerts: Option<Count<1, 1_000>>,
+        node: Nodes,
     }
     /// makes a node listed in mesh.byzantine behave maliciously
     Byz = "byz", May {

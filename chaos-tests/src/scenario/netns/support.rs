@@ -26,6 +26,12 @@ pub fn check(scenario: &Scenario, seed: u64) -> Result<Vec<Injector>, FileError>
             Action::Byz { act, .. } if *act != Act::WriteOn => {
                 "the real binary has no malicious behaviour; use the simulator"
             }
+            Action::RotateKey { .. }
+            | Action::Rekey { .. }
+            | Action::Retention { .. }
+            | Action::ImportSource { .. }
+            | Action::Cancel { .. }
+            | Action::Erase { .. } => "its history checker does not model this operation; use the simulator",
             _ if action.nodes() == Some(Nodes::Leader) => "the mesh has no leader",
             _ => continue,
         };

@@ -1,7 +1,8 @@
-//! Simulated charter changes: members that join or leave, and key revocation.
+//! Simulated charter changes: members that join or leave, the rotation and revocation of keys, and retention.
 
-use vatra_model::charter::{CharterMember, MemberRole};
+use vatra_model::charter::{CharterMember, MemberRole, Retention};
 
+use crate::scenario::format::quantity::Span;
 use crate::scenario::simulated::simulation::Simulation;
 
 impl Simulation {
@@ -15,7 +16,7 @@ impl Simulation {
     /// one.
     fn operator(&self, excluded: usize) -> usize {
         let runs = |node: &usize| *node != excluded && self.is_started(*node) && !self.is_hostile(*node);
-        (0..self.names.len()).find(runs).unwrap_or(excluded)
+        (0..self.names.len()).find(runs).unwrap_or(excluded.min(self.names.len() - 1))
     }
 
     /// Adds a member to the charter and starts its node with the new epoch.
@@ -25,6 +26,8 @@ impl Simulation {
         }
         (self.members[node], self.world.nodes[node].is_retired) = (true, false);
         self.count("joined", 1);
+        let code = self.world.nodes[node].site.member;
+        self.world.monitor.cuts.retain(|cut| cut.member != code);
         let member = self.world.federation.listing(node);
         self.world.federation.next_epoch(|epoch| {
             if !epoch.members.iter().any(|other| other.code == member.code) {
@@ -50,6 +53,37 @@ impl Simulation {
         self.members[node] = false;
         self.count("left", 1);
         self.world.remove_member(node, self.operator(node));
+    }
+
+    /// Replaces a member's root key. An honest node restarts with a new key; a Byzantine node is no longer admitted.
+    pub(super) fn replace_root(&mut self, node: usize) {
+        if self.members[node] {
+            self.world.replace_root(node, self.operator(node));
+            self.members[node] = self.world.is_honest(node);
+        }
+    }
+
+    /// Rotates the key of an honest node.
+    pub(super) fn rotate_key(&mut self, node: usize) {
+        if self.members[node] && self.world.is_honest(node) && !self.world.rotate_key(node) {
+            self.log(&format!("key rotation skipped: {} cannot confirm that its logs are complete", self.names[node]));
+        }
+    }
+
+    /// Rotates the sealing key of a member.
+    pub(super) fn rekey(&mut self, node: usize) {
+        if self.members[node] {
+            self.world.rekey(node);
+        }
+    }
+
+    /// Sets the retention period, and the grace period if one is given.
+    pub(super) fn set_retention(&mut self, period: Span, grace: Option<Span>) {
+        let seconds = |span: Span| u32::try_from(span.ms().div_ceil(1_000)).unwrap_or(u32::MAX).max(1);
+        self.world.amend_charter(self.operator(usize::MAX), |epoch| {
+            epoch.retention = Some(Retention { seconds: seconds(period), waived: Vec::new() });
+            epoch.grace_seconds = grace.map(seconds).or(epoch.grace_seconds);
+        });
     }
 
     /// Revokes a node's key. With an odd seed, the node's own member revokes it without a new epoch.

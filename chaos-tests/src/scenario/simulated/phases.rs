@@ -53,6 +53,9 @@ impl Simulation {
         self.heal_all(&mut convergence);
         convergence.traffic = Some(self.measure_traffic(&convergence));
         self.check_all();
+        if convergence.all_time.is_some() {
+            self.world.violations.extend(checks::s13_deletion::everywhere(&self.world));
+        }
         convergence
     }
 

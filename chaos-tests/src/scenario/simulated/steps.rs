@@ -108,6 +108,13 @@ impl Simulation {
             Action::Join { .. } => nodes.iter().for_each(|node| self.join(*node)),
             Action::Leave { .. } => nodes.iter().for_each(|node| self.leave(*node)),
             Action::Revoke { .. } => nodes.iter().for_each(|node| self.revoke(*node)),
+            Action::ReplaceRoot { .. } => nodes.iter().for_each(|node| self.replace_root(*node)),
+            Action::RotateKey { .. } => nodes.iter().for_each(|node| self.rotate_key(*node)),
+            Action::Rekey { .. } => nodes.iter().for_each(|node| self.rekey(*node)),
+            Action::Retention { grace, period } => self.set_retention(period.low, grace.map(|grace| grace.low)),
+            Action::ImportSource { .. } | Action::Cancel { .. } | Action::Erase { .. } => {
+                nodes.iter().for_each(|node| self.change_records(*node, action));
+            }
             Action::Heal { link, node } => self.heal(link.as_ref(), node.is_none(), nodes),
             Action::Check { within, .. } => self.check(nodes, *within),
             _ => unreachable!("unsupported verbs are rejected when the scenario is loaded"),

@@ -37,7 +37,6 @@ pub const UNSUPPORTED: &[Unsupported] = &[
     unsupported("truncate", "simulated stores are not files"),
     unsupported("subscriber", "simulated nodes have no streams"),
     unsupported("webhook", "simulated nodes have no streams"),
-    unsupported("replace_root", "simulated nodes have no CLI"),
     unsupported("upgrade", "simulated nodes run only the current version"),
     Unsupported { verb: "disk", only: Some(("fault", "flip")), reason: "use \"bitflip\" to corrupt stored data" },
     Unsupported { verb: "import", only: Some(("damage", "flipped")), reason: "simulated bundles are not files" },

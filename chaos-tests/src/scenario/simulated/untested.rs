@@ -18,9 +18,10 @@ pub(super) fn untested(simulation: &Simulation, convergence: &Convergence) -> BT
         ("S6", !recoveries().any(|recovery| recovery.restarts() > 0), "no node was restarted"),
         ("S7", !world.nodes.iter().any(|node| node.oracle.has_edits()), "no record was edited"),
         ("S9", counted("sealed") == 0, "no alert was sealed"),
-        ("S11", counted("revoked") == 0, "no key was revoked"),
+        ("S11", counted("revoked") == 0 && world.monitor.cuts.is_empty(), "no key was revoked"),
         ("S11", !is_past_an_end(), "no node stored an entry that a key wrote after its revocation"),
         ("S12", counted("clock_changes") == 0 && !has_forged_clock, "no clock was skewed"),
+        ("S13", world.monitor.hidden_changes_max == 0, "no change was erased or pruned"),
         ("L2", convergence.core.len() < 2, "fewer than two linked nodes were healed"),
         ("L4", !recoveries().any(|recovery| recovery.restarts_tested() > 0), "no write was made on a restarted node"),
         (

@@ -1,11 +1,15 @@
 //! S8: a subscriber receives every visible change stored after its cursor, in position order, across any restarts.
+//! An active alert never ends or disappears without an event.
 
 use std::collections::BTreeSet;
 
-use vatra_model::{ChangeId, Position};
+use vatra_model::schema::enums::AlertStatus;
+use vatra_model::view::Summary;
+use vatra_model::{ChangeId, Position, RecordId, RecordKind};
 use vatra_node::core::NodeCore;
 use vatra_stream::{StoreId, StoredEvent};
 
+use crate::sim::checks::stored::idle;
 use crate::sim::world::World;
 
 /// Maximum number of events per read from the store.
@@ -17,6 +21,8 @@ pub struct Subscriber {
     store: Option<StoreId>,
     cursor: Position,
     received: BTreeSet<ChangeId>,
+    /// The alerts that were active according to their latest event.
+    active: BTreeSet<RecordId>,
     /// Number of events received out of position order.
     out_of_order: u64,
     /// Number of times that the cursor was reset because the store no longer recognised it.
@@ -30,6 +36,11 @@ impl Subscriber {
             self.out_of_order += u64::from(event.position <= self.cursor);
             self.cursor = event.position;
             self.received.insert(event.change);
+            if event.summary.as_ref().is_some_and(is_active) {
+                self.active.insert(event.record);
+            } else {
+                self.active.remove(&event.record);
+            }
         }
     }
 
@@ -62,6 +73,10 @@ impl Subscriber {
     }
 }
 
+fn is_active(summary: &Summary) -> bool {
+    summary.record_kind == RecordKind::Alert && summary.status == AlertStatus::Active && !summary.is_expired
+}
+
 /// Reports events that a subscriber missed or received out of order.
 #[must_use]
 pub fn check(world: &World) -> Vec<String> {
@@ -82,6 +97,12 @@ pub fn check(world: &World) -> Vec<String> {
         let missed = node.oracle.changes_with_events().filter(|change| !subscriber.received.contains(change)).count();
         if missed > 0 {
             violations.push(format!("a subscriber of node {index} missed {missed} visible changes (S8)"));
+        }
+    }
+    for (index, ..) in idle(world).filter(|(_, node, _)| node.disk.durable().has_removals_or_cuts()) {
+        let is_gone = |record: &&RecordId| world.view(index, **record).is_none_or(|view| !is_active(&view.summary()));
+        if let Some(record) = world.monitor.subscribers[index].active.iter().find(is_gone) {
+            violations.push(format!("the active alert {record} disappeared from node {index} without an event (S8)"));
         }
     }
     violations

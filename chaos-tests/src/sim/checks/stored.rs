@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use vatra_model::{ChangeId, EntryHash, LogId};
+use vatra_node::core::NodeCore;
 
 use crate::sim::disk::Image;
 use crate::sim::node::Node;
@@ -21,6 +22,15 @@ pub(super) fn stored_set(image: &Image) -> StoredSet {
     let hidden = changes.filter(|(id, _, bytes)| bytes.is_none() || image.hidden_changes().contains(id));
     let hidden = hidden.map(|(id, _, _)| id).collect();
     (keys, image.forked().collect(), hidden)
+}
+
+/// Returns the honest nodes whose views reflect their disk: they have no sync in progress, no backlog and no corrupt rows.
+pub(super) fn idle(world: &World) -> impl Iterator<Item = (usize, &Node, &NodeCore)> {
+    running(world).filter_map(|(index, node)| {
+        let is_intact = node.disk.unreadable.is_empty() && !node.disk.has_corrupt_index;
+        let core = node.core.as_ref().filter(|core| is_intact && node.outputs.is_none() && core.is_caught_up())?;
+        (!core.views().reader.needs_rebuild()).then_some((index, node, core))
+    })
 }
 
 /// Returns the honest nodes whose process is alive, with their indices.

@@ -48,6 +48,12 @@ impl Image {
         !self.removals.ledger.is_empty() || !self.removals.touched.is_empty()
     }
 
+    /// Returns whether records may have disappeared, through a statement or because a right to write has ended.
+    #[must_use]
+    pub fn has_removals_or_cuts(&self) -> bool {
+        self.has_removals() || self.revoking_charter.is_some()
+    }
+
     /// Returns whether an entry is pruned as a whole, so that the node need not store it.
     #[must_use]
     pub fn is_pruned(&self, log: &LogId, seq: u64) -> bool {

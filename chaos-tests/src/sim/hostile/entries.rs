@@ -8,8 +8,8 @@ use vatra_model::entry::Slot;
 use vatra_model::keys::LABEL_ENTRY;
 use vatra_model::wire::{EntriesFrame, LogDescriptor, Message, Run, RunEntry, WireSlot};
 use vatra_model::{
-    Change, ChangeId, CheckedEntry, Class, Edit, Entry, EntryDraft, EntryHash, Hlc, LogId, Realm, RecordId, SectionId,
-    Seq,
+    Change, ChangeId, CheckedEntry, Class, Edit, Entry, EntryDraft, EntryHash, Hlc, LogId, Realm, RecordId, Secret,
+    SectionId, Seq,
 };
 
 use vatra_node::core::local::LocalOp;
@@ -62,7 +62,7 @@ impl World {
         }
     }
 
-    fn sign_crafted(&mut self, hostile: &HostileNode, next: &NextEntry, changes: Vec<Vec<u8>>) -> Arc<CheckedEntry> {
+    fn sign_crafted(&mut self, secret: &Secret, next: &NextEntry, changes: Vec<Vec<u8>>) -> Arc<CheckedEntry> {
         let draft = EntryDraft {
             realm: Realm::OPS,
             log: next.log,
@@ -73,7 +73,7 @@ impl World {
             expires_hours: 0,
             key: None,
         };
-        let entry = Entry::sign(&draft, changes, &hostile.secret).expect("the changes are within the size limit");
+        let entry = Entry::sign(&draft, changes, secret).expect("the changes are within the size limit");
         self.ledger.entry((next.log, next.seq)).or_default().insert(entry.hash());
         Arc::new(entry)
     }
@@ -102,7 +102,7 @@ impl World {
         let next = self.next_own_entry(node, hostile);
         let both = [0, 1].map(|_| {
             let change = self.craft_alert(node, hostile);
-            self.sign_crafted(hostile, &next, vec![change])
+            self.sign_crafted(&hostile.secret, &next, vec![change])
         });
         for (index, peer) in self.peers_of(node).into_iter().enumerate() {
             self.send_crafted_entries(node, peer, &[both[index % 2].entry()]);
@@ -124,7 +124,7 @@ impl World {
         let mut chain = Vec::new();
         for _ in 0..4 {
             let change = self.craft_alert(node, hostile);
-            let entry = self.sign_crafted(hostile, &next, vec![change]);
+            let entry = self.sign_crafted(&hostile.secret, &next, vec![change]);
             next = NextEntry { seq: next.seq + 1, prev: entry.hash(), ..next };
             chain.push(entry);
         }
@@ -140,7 +140,7 @@ impl World {
         let prev = EntryHash([hostile.rng.below(256) as u8; 32]);
         let next = NextEntry { seq: own.seq.saturating_add(by), prev, ..own };
         let change = self.craft_alert(node, hostile);
-        let entry = self.sign_crafted(hostile, &next, vec![change]);
+        let entry = self.sign_crafted(&hostile.secret, &next, vec![change]);
         self.send_to_all(node, &[entry]);
     }
 
@@ -239,12 +239,32 @@ impl World {
         self.append(node, hostile, vec![change], None);
     }
 
-    fn append(&mut self, node: usize, hostile: &mut HostileNode, changes: Vec<Vec<u8>>, hlc: Option<Hlc>) {
+    pub(super) fn append(&mut self, node: usize, hostile: &mut HostileNode, changes: Vec<Vec<u8>>, hlc: Option<Hlc>) {
         let own = self.next_own_entry(node, hostile);
         let next = NextEntry { hlc: hlc.unwrap_or(own.hlc), ..own };
-        let entry = self.sign_crafted(hostile, &next, changes);
+        let entry = self.sign_crafted(&hostile.secret, &next, changes);
         hostile.last = Some(entry.clone());
         self.send_to_all(node, &[entry]);
+    }
+
+    /// Sends an alert as the first entry of a new log of another node, whose certificate and key the attacker has.
+    pub(super) fn send_first_entry(
+        &mut self,
+        node: usize,
+        hostile: &mut HostileNode,
+        certificate: &SignedCertificate,
+        secret: &Secret,
+    ) {
+        let descriptor = LogDescriptor { certificate: certificate.encode().into(), ..self.own_descriptor(node) };
+        let log = certificate.certificate().log(descriptor.incarnation);
+        let next = NextEntry { log, seq: 0, prev: EntryHash::ZERO, ..self.next_own_entry(node, hostile) };
+        let change = self.craft_alert(node, hostile);
+        let entry = self.sign_crafted(secret, &next, vec![change]);
+        let runs = Run::of(&[entry.entry()]).into_iter().collect();
+        let frame = EntriesFrame { request: None, logs: vec![descriptor], runs };
+        for peer in self.peers_of(node) {
+            self.send_raw(node, peer, lane_of(Class::Routine), Message::Entries(frame.clone()));
+        }
     }
 
     /// Sends descriptors that attribute every stored log to the node's own member.
@@ -327,7 +347,7 @@ impl World {
         let own = self.next_own_entry(node, hostile);
         let entry = {
             let change = self.craft_alert(node, hostile);
-            self.sign_crafted(hostile, &own, vec![change])
+            self.sign_crafted(&hostile.secret, &own, vec![change])
         };
         let runs: Vec<Run> = Run::of(&[entry.entry()]).into_iter().collect();
         for peer in self.peers_of(node) {

@@ -258,7 +258,8 @@ impl World {
         elapsed_ms.unwrap_or(ms_max)
     }
 
-    /// Runs until all running honest nodes converge, then checks that every acknowledged entry has replicated (S1).
+    /// Runs until all running honest nodes converge, then checks that every acknowledged entry has replicated (S1)
+    /// and that no erased alert has returned (S13).
     ///
     /// Returns the elapsed milliseconds, or records an L2 violation and returns `None` after `ms_max`.
     pub fn settle(&mut self, ms_max: u64) -> Option<u64> {
@@ -269,6 +270,7 @@ impl World {
         } else {
             let missing = checks::s1_acknowledged::everywhere(self);
             self.violations.extend(missing);
+            self.violations.extend(checks::s13_deletion::everywhere(self));
         }
         elapsed_ms
     }

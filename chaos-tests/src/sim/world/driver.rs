@@ -178,7 +178,12 @@ impl World {
         for output in outputs {
             match output {
                 Output::Stored(_) | Output::Imported { .. } => {}
-                Output::Readers(notification) => self.monitor.subscribers[index].receive(&notification.events),
+                Output::Readers(mut update) => {
+                    if self.has_bug(Bug::RetractionNotEmitted) {
+                        update.events.retain(|event| !event.event_type.is_retraction());
+                    }
+                    self.monitor.subscribers[index].receive(&update.events);
+                }
                 Output::Send { peer, message } => {
                     let Some(to) = self.index_of(index, &peer) else { continue };
                     self.send(index, to, message);
@@ -241,6 +246,12 @@ impl World {
                 }
             }
         }
+        let disk = self.nodes[index].disk.durable();
+        let written = results.iter().map(|result| {
+            let receipt = result.as_ref().ok().filter(|receipt| receipt.changed)?;
+            Some((receipt, (receipt.log, receipt.seq.0, disk.hash(receipt.log, receipt.seq.0)?)))
+        });
+        self.monitor.intents.on_response(index, call, &written.collect::<Vec<_>>());
         self.nodes[index].last_response = Some((call, results));
     }
 

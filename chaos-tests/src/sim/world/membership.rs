@@ -10,6 +10,7 @@ use vatra_model::{EntryHash, LogId, MemberCode, NodeKey, Seq};
 use vatra_node::core::CoreInput;
 use vatra_replica::Input;
 
+use crate::sim::checks::s11_revocation::IntendedCut;
 use crate::sim::disk::Keep;
 use crate::sim::world::World;
 
@@ -80,8 +81,10 @@ impl World {
         self.expel(&[node], via);
     }
 
-    /// Replaces the root key of the member of `node`, and gives its honest nodes new keys under the new root key.
-    /// Their old keys remain trusted, and the member's other logs are cut.
+    /// Replaces the root key and the sealing key of the member of `node`. The keys of its honest nodes remain trusted, and
+    /// its other logs are cut.
+    ///
+    /// The honest nodes restart with the new charter. With an odd seed, they also get new keys under the new root key.
     pub fn replace_root(&mut self, node: usize, via: usize) {
         let member = self.nodes[node].site.member;
         let honest = self.nodes_of_member(node).into_iter().filter(|sibling| self.is_honest(*sibling));
@@ -89,20 +92,23 @@ impl World {
         trusted.retain(|certificate| self.federation.charter().admit(certificate).is_ok());
         let is_trusted = |key| trusted.iter().any(|certificate| certificate.certificate().key == key);
         let cut = self.cut_of(via, |owner, key| owner == member && !is_trusted(key));
-        let root = self.federation.new_root(member);
-        self.federation.next_epoch(|epoch| {
-            epoch.cuts = vec![MemberCut { member, trusted, cut }];
-            epoch.members.iter_mut().filter(|listed| listed.code == member).for_each(|listed| listed.root = root);
-        });
+        let cut = MemberCut { member, trusted, cut };
+        self.intend_cut(node, &cut);
+        let sealing = self.federation.replace_root(cut);
         self.tally.count_fault("replaced_roots");
         for sibling in self.nodes_of_member(node) {
-            if self.is_honest(sibling) && !self.nodes[sibling].is_retired {
-                let was_started = self.nodes[sibling].core.is_some();
-                self.crash(sibling, Keep::Unsynced);
+            if !self.is_honest(sibling) || self.nodes[sibling].is_retired {
+                continue;
+            }
+            let was_started = self.nodes[sibling].core.is_some();
+            self.crash(sibling, Keep::Unsynced);
+            self.nodes[sibling].site.sealing.push(sealing);
+            self.reconfigure(sibling);
+            if self.setup.seed % 2 == 1 {
                 self.replace_node_key(sibling);
-                if was_started {
-                    self.start(sibling);
-                }
+            }
+            if was_started {
+                self.start(sibling);
             }
         }
         self.expel(&[], via);
@@ -111,12 +117,22 @@ impl World {
     /// Removes the member of `node` from the charter. Its honest nodes stop for good; Byzantine nodes keep running.
     pub fn remove_member(&mut self, node: usize, via: usize) {
         let member = self.nodes[node].site.member;
-        let cut = self.cut_of(via, |owner, _| owner == member);
+        let cut = MemberCut { member, trusted: Vec::new(), cut: self.cut_of(via, |owner, _| owner == member) };
+        self.intend_cut(node, &cut);
         self.federation.next_epoch(|epoch| {
             epoch.members.retain(|listed| listed.code != member);
-            epoch.cuts = vec![MemberCut { member, trusted: Vec::new(), cut }];
+            epoch.cuts = vec![cut];
         });
         self.expel(&self.nodes_of_member(node), via);
+    }
+
+    /// Tells the S11 checker that the next epoch states `cut` for the member of `node`.
+    fn intend_cut(&mut self, node: usize, cut: &MemberCut) {
+        let heights = cut.cut.logs.iter().map(|(log, (last, _))| (*log, last.0 + 1)).collect();
+        let keys = self.nodes_of_member(node).into_iter().map(|node| self.nodes[node].key());
+        let keys = keys.filter(|key| cut.trusted.iter().all(|trusted| trusted.certificate().key != *key)).collect();
+        let epoch = self.federation.charter().current().epoch + 1;
+        self.monitor.cuts.push(IntendedCut { epoch, member: cut.member, keys, heights });
     }
 
     /// Retires the honest nodes among `nodes`, and installs the charter that ends their right to write on `via`.
@@ -139,10 +155,13 @@ impl World {
         self.with_statements(via, heads.map(|(log, head)| (log, Seq(head.height - 1), head.head)))
     }
 
-    /// Returns a cut that keeps the logs up to `ends`, and all statements that `via` stores in them.
+    /// Returns a cut that keeps the logs up to `ends`, and the statements that `via` stores in them.
+    ///
+    /// The signers review the list and void all statements of Byzantine keys.
     fn with_statements(&self, via: usize, ends: impl Iterator<Item = (LogId, Seq, EntryHash)>) -> Cut {
         let (mut cut, disk) = (Cut::from_iter(ends), self.nodes[via].disk.durable());
-        for (log, seq, hash) in disk.entry_keys() {
+        let hostile = self.hostile_logs();
+        for (log, seq, hash) in disk.entry_keys().into_iter().filter(|(log, ..)| !hostile.contains(log)) {
             let is_kept = cut.logs.get(&log).is_some_and(|(last, _)| seq <= last.0);
             let Some(entry) = disk.entry(log, seq, hash).filter(|_| is_kept) else { continue };
             let statements = entry.changes().filter(|(_, _, bytes)| bytes.and_then(Statement::decode).is_some());

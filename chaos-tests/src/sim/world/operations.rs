@@ -48,6 +48,9 @@ impl World {
         let call = node.next_token;
         node.next_token += 1;
         node.pending.insert(call);
+        self.monitor.intents.on_call(index, call, node.site.member, &ops);
+        let ops = self.misdirect_erasures(index, ops);
+        let node = &mut self.nodes[index];
         node.inputs.push(CoreInput::Call { call, ops, options: CallOptions::with_clearance(Tlp::Red) });
         self.monitor.on_write_started(index, call, self.now_us);
         self.inbox.push_back((index, Input::Tick));
