@@ -117,6 +117,9 @@ fn count_contents(views: &Views, log: LogId, from: Seq) -> anyhow::Result<LogCon
     entries.extend(strays.map(|stray| (stray_log(log, stray.hash), Seq(stray.seq))));
     for (stored, seq) in entries {
         let entry = views.entry(&snapshot, stored, seq)?;
+        if entry.entry.header.is_announcement() {
+            continue;
+        }
         let indexes = (0..entry.entry.header.change_count).filter(|_| !views.is_past_end(&entry));
         for change in indexes.filter(|index| !entry.is_dropped(*index)).map(|index| entry.change(index)) {
             match change {
