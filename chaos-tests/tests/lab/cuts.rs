@@ -244,3 +244,23 @@ fn key_with_many_logs_is_rotated_and_revoked_without_loss() -> anyhow::Result<()
     ensure!(lab.client(LT).alert_count()? == 2 * LOGS + 1 && !lab.client(LT).has_alert(&erased)?);
     Ok(())
 }
+
+#[test]
+fn revocation_voids_pending_erasure_unless_it_is_kept() -> anyhow::Result<()> {
+    let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
+    let id = publish(&lab, UA, &["UA"])?;
+    wait_for(&lab, LT, &id, true)?;
+    vatra(&lab, &format!("erase {id} --reason personal --dir @ua-1"))?;
+    wait_for(&lab, LT, &id, false)?;
+    let logs = lab.client(LT).get("/api/v1/logs")?.expect_status(200)?;
+    let log = logs["logs"].as_array().and_then(|logs| logs.iter().find(|log| log["name"] == "ua-1"));
+    let statement = text(&log.context("no log of ua-1")?["statements"][0], "id");
+
+    vatra(&lab, "charter new --dir @lt-1 --out @draft")?;
+    let kept = vatra(&lab, &format!("charter revoke @draft ua-1 --keep-statement {statement} --dir @lt-1"))?.stdout;
+    ensure!(kept.contains(&format!("erasure {statement} by ua-1 of UA remains valid")), "{kept}");
+    let voided = vatra(&lab, "charter revoke @draft ua-1 --dir @lt-1")?.stderr;
+    ensure!(voided.contains(&format!("this draft voids erasure {statement}")), "{voided}");
+    vatra(&lab, "node revoke ua-1 --member @members/ua --dir @lt-1")?;
+    wait_for(&lab, LT, &id, true)
+}
