@@ -12,14 +12,17 @@ const SECONDS_MAX: u64 = 30;
 /// Path of libfaketime, from the Debian package `faketime`.
 const FAKETIME: &str = "/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1";
 
-/// Gives `node` the fake time `clock` from its next start. Returns `false` if libfaketime is not installed.
+/// Gives `node` the fake time `clock` from its next start, or only loads libfaketime if `clock` is empty. Returns
+/// `false` if libfaketime is not installed.
 pub(crate) fn set_clock(node: &mut Node, clock: &str) -> bool {
     if !Path::new(FAKETIME).exists() {
         println!("skipped: {FAKETIME} not found; install the Debian package faketime");
         return false;
     }
     for (name, value) in [("LD_PRELOAD", FAKETIME), ("FAKETIME", clock), ("DONT_FAKE_MONOTONIC", "1"), ("TZ", "UTC")] {
-        node.set_environment(name, value);
+        if !value.is_empty() {
+            node.set_environment(name, value);
+        }
     }
     true
 }

@@ -6,6 +6,7 @@ mod bad_input;
 mod chaos;
 mod charter_review;
 mod clients;
+mod clock_faults;
 mod clocks;
 mod concurrent_edits;
 mod cuts;

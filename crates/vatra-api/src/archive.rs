@@ -19,6 +19,11 @@ pub trait Archive: Send + Sync {
     /// Lists the records that the client may read, or may previously have read, in order of last change.
     fn select(&self, query: &ArchiveQuery<'_>) -> Vec<ArchiveEntry>;
 
+    /// Returns the date after which to continue for a client that has read up to `cursor`, or `None` if `cursor` is valid.
+    ///
+    /// A cursor is invalid if it comes from a clock that was ahead. The client then receives some records again.
+    fn replace_cursor(&self, cursor: WallMs) -> Option<WallMs>;
+
     /// Reads a record for export.
     ///
     /// A record that now exceeds `clearance` is returned as a tombstone: ended and without content. Returns `None` for
@@ -50,8 +55,10 @@ pub struct ArchiveQuery<'a> {
 pub struct ArchiveEntry {
     /// Record id.
     pub record: RecordId,
-    /// Time of the record's last change. Unique and strictly increasing across changes.
+    /// Time of the record's last change. Unique, and ordered like the changes.
     pub added: WallMs,
+    /// Version timestamp of the record's objects. It increases with every change, even if the clock is set back.
+    pub modified: WallMs,
     /// Whether the record has changed since it was first stored.
     pub is_edited: bool,
     /// Fields that filters can match.

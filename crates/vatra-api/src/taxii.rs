@@ -189,7 +189,7 @@ async fn serve_collection<S: Service>(
             let query = Query::parse(call.parameters()?, id, call.api.shared.hub.store_id())?;
             let clearance = call.caller.clearance();
             let (response, records) = blocking(call.service().archive(), move |archive| {
-                slot.while_held(objects::page(archive, &contents, collection.is_exercise, clearance, &query, resource))
+                slot.while_held(objects::page(archive, &contents, collection.is_exercise, clearance, query, resource))
             })
             .await?;
             let action = match resource {

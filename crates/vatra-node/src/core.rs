@@ -262,6 +262,11 @@ impl NodeCore {
         self.me.member
     }
 
+    /// Returns the time at which this node's certificate was issued.
+    pub(crate) fn not_before(&self) -> WallMs {
+        self.me.not_before
+    }
+
     /// Returns the replica, for queries.
     #[must_use]
     pub fn replica(&self) -> &Replica {

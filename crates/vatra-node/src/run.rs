@@ -21,7 +21,7 @@ use tokio::task::JoinSet;
 use vatra_api::AuditEvent;
 use vatra_projection::crash_marker::{self};
 use vatra_projection::incarnations::{self, IncarnationRequest};
-use vatra_projection::listing::Listing;
+use vatra_projection::listing::{ClockBounds, Listing};
 use vatra_site::{Site, StoreHistory};
 use vatra_stream::StoreId;
 use vatra_transport::{Identity, Mesh, MeshConfig, MeshEvents, MeshLimits};
@@ -43,6 +43,7 @@ use crate::runtime::peer_policy::PeerPolicy;
 use crate::runtime::rate_limit::OriginRate;
 use crate::runtime::scrub::Scrub;
 use crate::runtime::serve_queue::ServeQueue;
+use crate::runtime::served::ServedFile;
 use crate::service::recent::RecentEvents;
 use crate::site::{SerialNumbers, SiteHost, ledger_file};
 
@@ -274,13 +275,16 @@ impl Node {
         let serials = Arc::new(SerialNumbers::new(site.clone(), me));
         core.set_serial_allocator(serials.clone());
         core.restore_quarantined(site.read(|state| state.quarantined()))?;
+        let served = ServedFile::load(&config.dir);
+        let bounds = ClockBounds { not_before: core.not_before(), served: served.get() };
         let shared = Arc::new(DriverHandle {
             mailbox,
             serve_queue: Arc::new(ServeQueue::default()),
             links,
             trust,
             charter_changed: Notify::new(),
-            listing: Arc::new(RwLock::new(Listing::load(core.views())?)),
+            listing: Arc::new(RwLock::new(Listing::load_with(core.views(), bounds)?)),
+            served,
             recent: Arc::new(RecentEvents::starting_at(end)),
             views: core.views().clone(),
             metrics,

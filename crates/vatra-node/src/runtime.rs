@@ -19,3 +19,4 @@ pub(crate) mod peer_policy;
 pub(crate) mod rate_limit;
 pub(crate) mod scrub;
 pub(crate) mod serve_queue;
+pub(crate) mod served;

@@ -31,6 +31,7 @@ pub fn format_incarnation(incarnation: Incarnation) -> String {
 pub fn describe_reason(reason: IncarnationReason) -> &'static str {
     match reason {
         IncarnationReason::StaleStore => REVEALED,
+        IncarnationReason::ClockSetBack => "the clock was set back, and the previous log has timestamps in the future",
         IncarnationReason::Pruned => "logs of the previous incarnation were pruned",
         IncarnationReason::Unconfirmed => "no peer confirmed after startup that the store has this node's complete log",
         IncarnationReason::Readmitted => "the charter has restored this node's right to write",

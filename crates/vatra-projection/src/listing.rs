@@ -2,8 +2,11 @@
 //!
 //! The index is rebuilt from the stream rows at startup, so that commits do not have to write filter indexes.
 
+mod timeline;
+
 use std::collections::BTreeSet;
 use std::hash::BuildHasher;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use hashbrown::{DefaultHashBuilder, HashTable};
 use vatra_model::schema::enums::Tlp;
@@ -12,6 +15,8 @@ use vatra_model::{LogId, Position, RecordId, WallMs};
 use vatra_store::PAGE_ROWS_MAX;
 use vatra_stream::EventType;
 
+use self::timeline::Timeline;
+pub use self::timeline::{ClockBounds, Corrections};
 use crate::Result;
 use crate::error::Context;
 use crate::expiry;
@@ -36,6 +41,10 @@ pub struct ListRow {
     ///
     /// It is never earlier than the clock, and runs ahead of it after a burst. TAXII clients paginate by this value.
     pub added: WallMs,
+    /// The version timestamp of the record's exported objects, which increases with every change.
+    ///
+    /// It equals `added`, unless a consumer may have received a later one from a clock that was ahead.
+    pub modified: WallMs,
     /// The least restrictive TLP label that the record has ever had.
     pub lowest_tlp: Tlp,
     /// Whether the record is no longer visible.
@@ -52,8 +61,9 @@ pub struct Listing {
     /// Indexes into `rows`, hashed by record ID. A map would duplicate each ID and use five times the memory.
     slots: HashTable<u32>,
     hasher: DefaultHashBuilder,
-    /// Offset added to a position to compute [`ListRow::added`]. It never decreases.
-    offset_ms: u64,
+    timeline: Timeline,
+    /// See [`ClockBounds::served`]. Readers raise it while they hold only a shared reference.
+    served_ms: AtomicU64,
 }
 
 impl Listing {
@@ -62,10 +72,18 @@ impl Listing {
     /// # Errors
     /// Fails if the store cannot be read or a stream row has an invalid summary.
     pub fn load(views: &Views) -> Result<Listing> {
+        Listing::load_with(views, ClockBounds::default())
+    }
+
+    /// Builds the listing of a node that serves dated outputs.
+    ///
+    /// # Errors
+    /// Fails like [`Listing::load`].
+    pub fn load_with(views: &Views, bounds: ClockBounds) -> Result<Listing> {
         let snapshot = views.reader.snapshot()?;
         let counts = snapshot.counts()?;
         let records = usize::try_from(counts.records.min(counts.changes)).unwrap_or(0);
-        let mut listing = Listing { slots: HashTable::with_capacity(records), ..Listing::default() };
+        let mut listing = Listing { slots: HashTable::with_capacity(records), ..Listing::empty(bounds) };
         let mut retracted = BTreeSet::new();
         let ends = revoked_log_ends(&snapshot)?;
         let watermark = expiry::watermark(&snapshot)?;
@@ -126,9 +144,56 @@ impl Listing {
         Ok(listing)
     }
 
+    fn empty(bounds: ClockBounds) -> Listing {
+        Listing { timeline: Timeline::new(bounds.not_before), served_ms: bounds.served.0.into(), ..Listing::default() }
+    }
+
     fn advance_added(&mut self, position: Position, at: WallMs) -> WallMs {
-        self.offset_ms = self.offset_ms.max(at.0.saturating_sub(position.0));
-        WallMs(self.offset_ms.saturating_add(position.0))
+        self.observe_clock(at);
+        self.timeline.date_of(position, at)
+    }
+
+    /// Returns whether the clock reading `now` shows that the clock was ahead when the latest rows were stored.
+    pub fn is_ahead_of(&self, now: WallMs) -> bool {
+        self.timeline.is_correction(now)
+    }
+
+    /// Moves the dates that lie in the future to `now`, if the clock has been set back since they were assigned.
+    pub fn observe_clock(&mut self, now: WallMs) {
+        if !self.is_ahead_of(now) {
+            return;
+        }
+        let served = self.served();
+        let served_to = self.timeline.withdraw_after(now, served);
+        let mut ahead = Vec::from_iter(self.rows.iter_mut().filter(|row| row.added > now));
+        ahead.sort_unstable_by_key(|row| row.added);
+        for row in ahead {
+            // A consumer may have received an earlier version of a record whose latest version was never served.
+            let is_unserved = served < row.modified && served_to.is_none_or(|last| row.created > last);
+            (row.added, row.latest_at) = (self.timeline.next_date(), row.latest_at.min(now));
+            row.modified = if is_unserved { row.added } else { row.modified.max(row.added) };
+        }
+    }
+
+    /// Returns the date after which to continue for a client that has read up to `cursor`, or `None` if that is `cursor`
+    /// itself. A cursor from a clock that was ahead is replaced by an earlier date, so that the client misses nothing.
+    pub fn replace_cursor(&self, cursor: WallMs, now: WallMs) -> Option<WallMs> {
+        self.timeline.replace_cursor(cursor, now)
+    }
+
+    /// Returns the corrections of the clock, which apply to the times in stream rows.
+    pub fn corrections(&self) -> &Corrections {
+        &self.timeline.corrections
+    }
+
+    /// Returns the latest version timestamp that a consumer may have received.
+    pub fn served(&self) -> WallMs {
+        WallMs(self.served_ms.load(Ordering::Relaxed))
+    }
+
+    /// Notes that a consumer may receive the version timestamp `modified`.
+    pub fn mark_served(&self, modified: WallMs) {
+        self.served_ms.fetch_max(modified.0, Ordering::Relaxed);
     }
 
     /// Returns the index of `record` in `rows`, or `None` if it is unknown or pruned.
@@ -168,6 +233,7 @@ impl Listing {
         match self.slot(&record) {
             Some(slot) => {
                 let row = &mut self.rows[slot];
+                row.modified = added.max(row.modified.plus(1));
                 (row.added, row.lowest_tlp) = (added, row.lowest_tlp.min(summary.tlp));
                 (row.latest, row.latest_at, row.summary, row.is_hidden) = (position, at, summary, false);
             }
@@ -180,6 +246,7 @@ impl Listing {
                     record,
                     summary,
                     added,
+                    modified: added,
                     lowest_tlp: summary.tlp,
                     is_pruned: false,
                     withheld_by: None,
@@ -231,13 +298,97 @@ impl Listing {
 mod tests {
     use super::*;
 
-    #[test]
-    fn lookup_survives_growth_and_compaction() {
+    const DAY: u64 = 86_400_000;
+    const TODAY: u64 = 20_000 * DAY;
+    const NEXT_YEAR: u64 = TODAY + 365 * DAY;
+
+    fn summary() -> Summary {
         let mut bytes = [0; vatra_model::view::SUMMARY_BYTES];
         bytes[0] = (vatra_model::RecordKind::Alert as u8) << 4;
         bytes[8..10].copy_from_slice(b"UA");
-        let summary = Summary::from_bytes(&bytes).expect("summary should be valid");
-        let record = |number: u64| RecordId(u128::from(number).to_be_bytes());
+        Summary::from_bytes(&bytes).expect("summary should be valid")
+    }
+
+    fn record(number: u64) -> RecordId {
+        RecordId(u128::from(number).to_be_bytes())
+    }
+
+    /// Replays changes, each a record number and a clock reading.
+    fn replay(served: u64, changes: &[(u64, u64)]) -> Listing {
+        let mut listing = Listing::empty(ClockBounds { not_before: WallMs(TODAY - DAY), served: WallMs(served) });
+        for ((number, at), position) in changes.iter().zip(1..) {
+            listing.upsert(record(*number), Position(position), WallMs(*at), summary());
+        }
+        listing
+    }
+
+    /// Returns `added` and `modified` of a record.
+    fn dates(listing: &Listing, number: u64) -> (u64, u64) {
+        listing.get(record(number)).map(|row| (row.added.0, row.modified.0)).expect("record should be listed")
+    }
+
+    #[test]
+    fn only_served_versions_stay_ahead_after_a_correction() {
+        let changes = [(1, TODAY), (2, NEXT_YEAR), (3, NEXT_YEAR + 50), (4, TODAY + 100), (2, TODAY + 200)];
+        let listing = replay(NEXT_YEAR, &changes);
+        assert_eq!(dates(&listing, 1), (TODAY, TODAY));
+        assert_eq!(dates(&listing, 2), (TODAY + 200, NEXT_YEAR + 1));
+        assert_eq!(dates(&listing, 3), (TODAY + 102, TODAY + 102));
+        assert_eq!(dates(&listing, 4), (TODAY + 103, TODAY + 103));
+        let time = |position, at| listing.corrections().revision_time(Position(position), WallMs(at)).0;
+        assert_eq!([time(2, NEXT_YEAR), time(3, NEXT_YEAR + 50)], [NEXT_YEAR, TODAY + 100]);
+        assert_eq!(dates(&replay(TODAY + 500, &changes), 2), (TODAY + 200, TODAY + 200));
+    }
+
+    #[test]
+    fn withdrawn_cursor_is_recognised_after_its_date_has_passed() {
+        let listing = replay(0, &[(1, TODAY), (2, NEXT_YEAR), (3, TODAY + 100), (4, NEXT_YEAR)]);
+        let replace = |cursor| listing.replace_cursor(WallMs(cursor), WallMs(NEXT_YEAR + DAY)).map(|date| date.0);
+        assert_eq!(dates(&listing, 4).0, NEXT_YEAR + 1, "a withdrawn date is not assigned again");
+        assert_eq!([TODAY, NEXT_YEAR, NEXT_YEAR + 1].map(replace), [None, Some(TODAY + 100), None]);
+        assert_eq!(replace(NEXT_YEAR + 2 * DAY), Some(0));
+    }
+
+    #[test]
+    fn clock_before_the_certificate_moves_no_date() {
+        let listing = replay(0, &[(1, TODAY), (2, DAY), (3, TODAY + 100)]);
+        assert_eq!([1, 2, 3].map(|number| dates(&listing, number).0), [TODAY, TODAY + 1, TODAY + 100]);
+    }
+
+    #[test]
+    fn poller_sees_every_change_with_a_higher_version_under_any_clock() {
+        let offsets = [0, 0, 70_000, 3_600_000, 365 * DAY, 0, 30_000];
+        for seed in 1..200_u64 {
+            let mut state = seed;
+            let mut random = |bound: u64| {
+                state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+                (state >> 33) % bound
+            };
+            let (mut listing, mut cursor, mut real) = (replay(0, &[]), WallMs(0), TODAY);
+            let mut seen = [(Position(0), WallMs(0)); 4];
+            for position in 1..60 {
+                real += [1, 1_000, 1_800_000][random(3) as usize];
+                let now = WallMs(real + offsets[random(7) as usize]);
+                listing.upsert(record(random(4)), Position(position), now, summary());
+                if random(3) > 0 {
+                    continue;
+                }
+                let after = listing.replace_cursor(cursor, now).unwrap_or(cursor);
+                for row in listing.all() {
+                    let known = &mut seen[usize::from(row.record.0[15])];
+                    let is_new = row.latest > known.0;
+                    assert!(!is_new || (row.added > after && row.modified > known.1), "seed {seed}: {row:?}");
+                    listing.mark_served(row.modified);
+                    *known = (row.latest, row.modified);
+                }
+                cursor = listing.all().map(|row| row.added).max().unwrap_or(cursor);
+            }
+        }
+    }
+
+    #[test]
+    fn lookup_survives_growth_and_compaction() {
+        let summary = summary();
         let mut listing = Listing::default();
         (1..=1_000).for_each(|number| listing.upsert(record(number), Position(number), WallMs(0), summary));
         (1..=1_000).filter(|number| number % 10 != 0).for_each(|number| listing.remove(&record(number)));

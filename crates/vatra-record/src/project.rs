@@ -45,8 +45,7 @@ fn sort_cells(cells: &mut [Cell<'_>]) {
 #[derive(Clone, Debug)]
 pub(crate) struct SectionMeta {
     pub(crate) heads: Vec<ChangeId>,
-    pub(crate) newest: Hlc,
-    /// Time of the newest change according to its author's clock.
+    /// Time of the newest head according to its author's clock.
     pub(crate) newest_at: WallMs,
     pub(crate) is_newer: bool,
 }
@@ -91,10 +90,12 @@ pub(crate) fn view(id: RecordId, identity: &Identity, sections: &BTreeMap<Sectio
 }
 
 fn section_meta(section: &Section, cells: &[Cell<'_>]) -> SectionMeta {
-    let newest = section.graph.applied().map(|node| node.hlc).max().unwrap_or_default();
+    let heads = section.graph.heads();
+    // Prefer the heads, so that an earlier change from a clock that is ahead does not outrank the ones that follow it.
+    let ranked = section.graph.applied().map(|node| (heads.binary_search(&node.id).is_ok(), node.hlc));
+    let (_, newest) = ranked.max().unwrap_or_default();
     SectionMeta {
-        heads: section.graph.heads(),
-        newest,
+        heads,
         newest_at: authored_at(newest, cells),
         is_newer: section.graph.applied().any(|node| node.is_newer),
     }
@@ -102,7 +103,7 @@ fn section_meta(section: &Section, cells: &[Cell<'_>]) -> SectionMeta {
 
 /// Returns the wall-clock time of the change with timestamp `hlc`.
 ///
-/// An HLC never moves backwards, so it stays ahead long after a fast clock is corrected. Changes made in that period
+/// An HLC can be ahead of the clock, because it follows other nodes and small corrections do not reset it. Such changes
 /// record their wall-clock time explicitly, and that time takes precedence.
 pub(crate) fn authored_at(hlc: Hlc, cells: &[Cell<'_>]) -> WallMs {
     let explicit = cells.iter().filter(|cell| cell.hlc == hlc && cell.field.element.is_none());
@@ -155,7 +156,7 @@ pub(crate) fn assemble(
         id,
         identity,
         issued_at: authored_at(core.created, cells),
-        modified_at: modified_at(id, &core.section, &responses),
+        modified_at: modified_at(id, &core.section),
         core,
     };
     match identity.kind {
@@ -187,27 +188,17 @@ impl ViewHeader<'_> {
     }
 }
 
-/// Returns the time of the newest change in any section, extended by three digits from the hash of all heads.
-fn modified_at(
-    id: RecordId,
-    core: &SectionMeta,
-    responses: &BTreeMap<MemberCode, response::ProjectedResponse>,
-) -> WallUs {
+/// Returns the time of the core's newest head, extended by three digits from the hash of its heads.
+///
+/// Responses do not count, so that the clock of a member that only responds has no effect on it.
+fn modified_at(id: RecordId, core: &SectionMeta) -> WallUs {
     let mut hash = Sha256::new();
     hash.update(id.0);
     for head in &core.heads {
         hash.update(head.0);
     }
-    let mut newest = (core.newest, core.newest_at);
-    for (member, response) in responses {
-        hash.update(member.padded());
-        for head in &response.view.version {
-            hash.update(head.0);
-        }
-        newest = newest.max((response.newest, response.view.modified_at));
-    }
     let [high, low, ..]: [u8; 32] = hash.finalize().into();
-    WallUs::new(newest.1, u16::from_be_bytes([high, low]))
+    WallUs::new(core.newest_at, u16::from_be_bytes([high, low]))
 }
 
 impl MergedStatus {

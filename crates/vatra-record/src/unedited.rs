@@ -41,7 +41,7 @@ pub fn view_of_create(record: RecordId, id: ChangeId, author: MemberCode, hlc: H
     }
     let newest_at = project::authored_at(hlc, &cells);
     let core = CoreMeta {
-        section: SectionMeta { heads: vec![id], newest: hlc, newest_at, is_newer },
+        section: SectionMeta { heads: vec![id], newest_at, is_newer },
         merged_status: match (create.kind, assigned_status(schema, &create.ops)) {
             (RecordKind::Alert, Some(status)) => MergedStatus { status, ..MergedStatus::active() },
             _ => MergedStatus::active(),

@@ -2,6 +2,7 @@
 
 use vatra_model::certificate::SignedCertificate;
 use vatra_model::charter::Charter;
+use vatra_model::limits::CLOCK_SKEW_FLAG_MS;
 use vatra_model::wire::{Hello, LogDescriptor, PROTOCOL_VERSION};
 use vatra_model::{
     CheckedEntry, Class, Entry, EntryDraft, EntryHash, Hlc, Incarnation, LogId, MemberCode, MonoMs, NodeKey, Realm,
@@ -105,6 +106,19 @@ impl Identity {
     /// Advances the HLC on accepting an entry, so that later local entries get higher timestamps.
     pub(crate) fn observe(&mut self, hlc: Hlc, now: Now) {
         self.hlc = self.hlc.observe(hlc, now.wall);
+    }
+
+    /// Restarts the HLC at the wall clock if it is far ahead of it, and returns whether it did. The caller must then start
+    /// a new incarnation.
+    ///
+    /// A time before the certificate was issued is a fault, not a correction, and is ignored.
+    pub(crate) fn restart_hlc_if_ahead(&mut self, now: Now) -> bool {
+        let is_ahead = self.hlc.wall() > now.wall.plus(CLOCK_SKEW_FLAG_MS)
+            && now.wall >= self.certificate.certificate().not_before;
+        if is_ahead {
+            self.hlc = Hlc::new(now.wall, 0);
+        }
+        is_ahead
     }
 
     pub(crate) fn hello(&self, now: Now, charter: &Charter, frontier_hash: [u8; 32]) -> Hello {

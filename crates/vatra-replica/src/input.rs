@@ -194,6 +194,8 @@ pub enum IncarnationReason {
     Corrupt,
     /// A cut ended this node's log, and the charter has since restored the node's right to write.
     Readmitted,
+    /// The clock was set back. Timestamps increase along a log, so only a new log can use the corrected time.
+    ClockSetBack,
 }
 
 /// The state changes of one flush, which must be written atomically.

@@ -155,6 +155,9 @@ impl Replica {
     /// Call [`Replica::flush`] after each round of inputs.
     pub fn handle(&mut self, now: Now, input: Input, effects: &mut Vec<Effect>) {
         self.identity.set_wall(now.wall);
+        if matches!(input, Input::Publish { .. }) && self.identity.restart_hlc_if_ahead(now) {
+            self.begin_incarnation(IncarnationReason::ClockSetBack, effects);
+        }
         match input {
             Input::Addresses(addresses) => self.gossip.schedule.set_addresses(now.mono, addresses),
             Input::LinkUp { peer, cost } => self.link_up(now, peer, cost, effects),

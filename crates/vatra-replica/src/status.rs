@@ -323,17 +323,24 @@ impl Replica {
         heights
     }
 
-    /// Returns the median of the wall-clock times in other nodes' latest advertisements, or `None` if there are none.
+    /// Returns the median of the members' wall clocks, with one vote for each member that has been heard from.
+    ///
+    /// A member's vote is the median of its nodes' clocks, including this node's. Ties resolve to the earlier time, so
+    /// the result is ahead only if the clocks of most members are.
     #[must_use]
-    pub fn median_remote_clock(&self) -> Option<WallMs> {
-        let latest = self
-            .gossip
-            .beacons()
-            .iter()
-            .map(|(_, latest)| latest.pulse.as_ref().map_or(latest.beacon.clock, |(pulse, _)| pulse.clock));
-        let mut clocks = Vec::from_iter(latest);
-        clocks.sort_unstable();
-        clocks.get(clocks.len() / 2).copied()
+    pub fn federation_time(&self, now: Now) -> WallMs {
+        let mut members = BTreeMap::from([(self.identity.member(), vec![now.wall])]);
+        for (node, latest) in self.gossip.beacons().iter() {
+            let clock = latest.pulse.as_ref().map_or(latest.beacon.clock, |(pulse, _)| pulse.clock);
+            if let Some(member) = self.trust.member(node) {
+                members.entry(member).or_default().push(clock.plus(now.mono.since(latest.last_seen)));
+            }
+        }
+        let lower_median = |mut clocks: Vec<WallMs>| {
+            clocks.sort_unstable();
+            clocks[(clocks.len() - 1) / 2]
+        };
+        lower_median(members.into_values().map(lower_median).collect())
     }
 
     /// Returns the frontier hash that each node last advertised.

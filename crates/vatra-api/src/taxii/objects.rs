@@ -134,9 +134,11 @@ pub(super) fn page(
     contents: &CollectionKind,
     is_exercise: bool,
     clearance: Tlp,
-    query: &Query,
+    mut query: Query,
     resource: Resource,
 ) -> Result<(Response, Vec<(RecordId, Tlp)>), Problem> {
+    query.replace_invalid_cursors(archive);
+    let query = &query;
     let (publisher, mut sources) = (archive.publisher(), Vec::new());
     let mut page =
         Page { query, resource, items: Vec::new(), ids: BTreeSet::new(), bytes: 0, has_more: false, has_match: false };

@@ -8,6 +8,7 @@ use vatra_model::view::WallUs;
 use vatra_stream::StoreId;
 
 use crate::Problem;
+use crate::archive::Archive;
 use crate::limits::PAGE_ITEMS_MAX;
 use crate::parameters::Parameters;
 
@@ -95,6 +96,16 @@ impl Query {
             self.added_after = WallUs(0);
         }
         Some(())
+    }
+
+    /// Replaces the cursors that come from a clock that was ahead, and would cause the client to miss objects.
+    pub(super) fn replace_invalid_cursors(&mut self, archive: &dyn Archive) {
+        if let Some(date) = archive.replace_cursor(self.added_after.to_ms()) {
+            self.added_after = WallUs::new(date, 0);
+        }
+        if let Some(date) = archive.replace_cursor(self.after.0) {
+            self.after = (date, 0);
+        }
     }
 
     pub(super) fn next_cursor(&self, (added, index): ObjectPosition) -> String {

@@ -142,7 +142,7 @@ pub struct AlertView {
     pub source_states: Vec<SourceState>,
     /// Creation time according to the publisher's clock.
     pub issued_at: WallMs,
-    /// Time of the last change according to its author's clock. Each version has a distinct value.
+    /// Time of the last change to the core section, by its author's clock. It is informational and can decrease.
     pub modified_at: WallUs,
     /// Ids of the latest changes to the core section. An edit of this view depends on them.
     pub version: Vec<ChangeId>,

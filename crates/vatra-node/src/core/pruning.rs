@@ -10,7 +10,7 @@ use std::sync::Arc;
 use vatra_model::charter::Retention;
 use vatra_model::erasure::{DroppedChanges, Pruned, RANGES_MAX, STATEMENT_ITEMS_MAX, Statement};
 use vatra_model::schema::enums::AlertStatus;
-use vatra_model::view::View;
+use vatra_model::view::{AlertView, View};
 use vatra_model::{Change, LogId, MemberCode, MonoMs, Position, RecordId, Seq, WallMs, record_id};
 use vatra_projection::projector::is_in_grace_period;
 use vatra_projection::views::{DecodedEntry, Views, has_position};
@@ -160,9 +160,9 @@ impl NodeCore {
             )
         });
         let logs = BTreeMap::from_iter(own);
-        // Use the earlier of our clock and the peers' clocks, so that a clock that jumped ahead cannot prune active
+        // Use the earlier of our clock and the members' clocks, so that a clock that jumped ahead cannot prune active
         // alerts.
-        let today = self.replica.median_remote_clock().map_or(now.wall, |theirs| theirs.min(now.wall));
+        let today = self.replica.federation_time(now).min(now.wall);
         PruneScan {
             views: self.views().clone(),
             member,
@@ -233,6 +233,16 @@ pub(super) fn encode_checkpoints(epoch: u64, pruned: &Pruned) -> Vec<Vec<u8>> {
     let ranges = Vec::from_iter(pruned.ranges());
     let checkpoint = |ranges: &[_]| Statement::Checkpoint { epoch, ranges: ranges.to_vec() }.encode();
     ranges.chunks(STATEMENT_ITEMS_MAX).map(checkpoint).collect()
+}
+
+/// Returns the time of the last change of `alert` or of a response to it.
+///
+/// A change was made before it arrived here, so an author whose clock is ahead cannot postpone pruning.
+fn changed_at(snapshot: &Snapshot, alert: &AlertView) -> anyhow::Result<WallMs> {
+    let responded = alert.responses.values().map(|response| response.modified_at);
+    let authored = responded.fold(alert.modified_at.to_ms(), WallMs::max);
+    let latest = snapshot.id(alert.id)?.map(|id| snapshot.stream_row(id.latest)).transpose()?.flatten();
+    Ok(latest.map_or(authored, |row| authored.min(row.received)))
 }
 
 impl PruneScan {
@@ -324,7 +334,7 @@ impl PruneScan {
             Some(View::Alert(alert)) => {
                 let has_ended = alert.status != AlertStatus::Active && !alert.cancel_disputed;
                 let is_old =
-                    (has_ended || alert.expired_at(self.cutoff)) && alert.modified_at.0 / 1_000 < self.cutoff.0;
+                    (has_ended || alert.expired_at(self.cutoff)) && changed_at(snapshot, &alert)? < self.cutoff;
                 let may_lack_edit =
                     alert.writers.iter().any(|writer| self.behind.contains(writer)) || !(can_decrypt || has_ended);
                 if !is_old || may_lack_edit {

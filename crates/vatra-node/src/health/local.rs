@@ -227,11 +227,10 @@ fn check_clock(facts: &Facts, findings: &mut Findings) {
     if ahead_ms > CLOCK_SKEW_FLAG_MS {
         let ahead = format_minutes(ahead_ms / 60_000);
         let message = format!(
-            "the logical timestamps that order changes are {ahead} ahead of this node's clock; a clock in the \
-                 federation ran fast at some point, and these timestamps never move backwards"
+            "the logical timestamps that order changes are {ahead} ahead of this node's clock; the clock has \
+                 been set back"
         );
-        let remedy = "no action needed if this node's clock is correct; changes are still ordered correctly, and displayed \
-             times come from wall clocks";
+        let remedy = "no action needed if this node's clock is correct; the timestamps restart at its next change";
         findings.add(finding(Note, "stamp-ahead", message, remedy));
     }
 }

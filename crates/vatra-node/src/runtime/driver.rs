@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::{Notify, oneshot, watch};
 use vatra_model::pack::Packer;
 use vatra_model::{CheckedEntry, NodeKey, Position, WallMs};
-use vatra_projection::listing::Listing;
+use vatra_projection::listing::{ClockBounds, Listing};
 use vatra_projection::quarantine::Quarantine;
 use vatra_projection::rows::StateRow;
 use vatra_projection::views::Views;
@@ -35,6 +35,7 @@ use crate::runtime::mailbox::{Mailbox, Urgency, Weight};
 use crate::runtime::peer_policy::PeerPolicy;
 use crate::runtime::scrub::Scrub;
 use crate::runtime::serve_queue::ServeQueue;
+use crate::runtime::served::ServedFile;
 use crate::service::recent::RecentEvents;
 use crate::site::SerialNumbers;
 
@@ -82,6 +83,7 @@ pub(crate) struct DriverHandle {
     pub(crate) charter_changed: Notify,
     pub(crate) views: Arc<Views>,
     pub(crate) listing: Arc<RwLock<Listing>>,
+    pub(crate) served: ServedFile,
     pub(crate) recent: Arc<RecentEvents>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) quarantine: Arc<Quarantine>,
@@ -337,7 +339,8 @@ impl Driver {
 
     fn set_sealing(&mut self, sealing: SealingConfig) -> anyhow::Result<()> {
         if self.core.set_sealing(sealing)? {
-            let mut listing = Listing::load(&self.shared.views)?;
+            let bounds = ClockBounds { not_before: self.core.not_before(), served: self.shared.served.get() };
+            let mut listing = Listing::load_with(&self.shared.views, bounds)?;
             self.shared.withhold_quarantined(&mut listing, Position(0));
             *self.shared.listing.write().unwrap_or_else(PoisonError::into_inner) = listing;
         }

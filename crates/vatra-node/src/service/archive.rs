@@ -1,7 +1,7 @@
 //! Record selection and revision history for the TAXII server and the feeds.
 
 use std::collections::BTreeSet;
-use std::sync::PoisonError;
+use std::sync::{PoisonError, RwLockReadGuard};
 
 use anyhow::Context;
 use serde_json::json;
@@ -13,12 +13,14 @@ use vatra_model::schema::alert_elements::Keyed;
 use vatra_model::schema::enums::{AlertStatus, Tlp};
 use vatra_model::view::{View, WallUs};
 use vatra_model::{Change, Op, Position, RecordId, RecordKind, SectionId, Value, WallMs};
+use vatra_projection::listing::{Corrections, Listing};
 use vatra_projection::views::{Views, all_positions, event_type};
 use vatra_store::{Snapshot, StreamRow};
 use vatra_stream::EventType;
 
 use super::{Inner, disk_error, store_read_error};
 use crate::core::origin_quarantine::OriginFilter;
+use crate::runtime::clock::wall;
 
 /// Fields whose elements are exported as separate objects.
 const SETS: [&str; 5] = ["indicators", "vulnerabilities", "references", "timeline", "instruction"];
@@ -36,7 +38,7 @@ impl Archive for Inner {
             *selection;
         let order = |listed: &ArchiveEntry| if newest_first { !listed.added.0 } else { listed.added.0 };
         let (mut selected, mut bound) = (Vec::new(), u64::MAX);
-        let listing = self.shared.listing.read().unwrap_or_else(PoisonError::into_inner);
+        let listing = self.current_listing();
         for row in listing.all().filter(|row| {
             row.summary.record_kind == kind
                 && row.summary.is_exercise == of_exercises
@@ -46,6 +48,7 @@ impl Archive for Inner {
             let listed = ArchiveEntry {
                 record: row.record,
                 added: row.added,
+                modified: row.modified,
                 is_edited: row.latest != row.created,
                 summary: row.summary,
             };
@@ -58,14 +61,22 @@ impl Archive for Inner {
                 selected.truncate(limit);
             }
         }
-        drop(listing);
         selected.sort_unstable_by_key(order);
         selected.truncate(limit);
+        listing.mark_served(selected.iter().map(|listed| listed.modified).max().unwrap_or_default());
+        let served = listing.served();
+        drop(listing);
+        self.shared.served.raise(served);
         selected
     }
 
+    fn replace_cursor(&self, cursor: WallMs) -> Option<WallMs> {
+        self.current_listing().replace_cursor(cursor, wall())
+    }
+
     fn read(&self, listed: &ArchiveEntry, clearance: Tlp) -> Result<Option<ExportedRecord>, ServiceError> {
-        match read(&self.shared.views, &self.shared.origin_filter, listed, clearance) {
+        let corrections = self.shared.listing.read().unwrap_or_else(PoisonError::into_inner).corrections().clone();
+        match read(&self.shared.views, &self.shared.origin_filter, listed, &corrections, clearance) {
             Ok(published) => Ok(published),
             Err(error) if disk_error(&error).is_some() => Err(store_read_error(&error)),
             Err(error) => {
@@ -76,10 +87,22 @@ impl Archive for Inner {
     }
 }
 
+impl Inner {
+    /// Locks the listing for reading, after applying a correction of the clock that no commit has revealed yet.
+    pub(super) fn current_listing(&self) -> RwLockReadGuard<'_, Listing> {
+        let lock = &self.shared.listing;
+        if lock.read().unwrap_or_else(PoisonError::into_inner).is_ahead_of(wall()) {
+            lock.write().unwrap_or_else(PoisonError::into_inner).observe_clock(wall());
+        }
+        lock.read().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
 fn read(
     views: &Views,
     filter: &OriginFilter,
     listed: &ArchiveEntry,
+    corrections: &Corrections,
     clearance: Tlp,
 ) -> anyhow::Result<Option<ExportedRecord>> {
     let snapshot = views.reader.snapshot()?;
@@ -98,14 +121,15 @@ fn read(
     positions.sort_unstable();
     positions.dedup();
     let rows = positions.into_iter().map(|position| {
-        snapshot.stream_row(position)?.with_context(|| format!("stream position {position} is missing"))
+        let row = snapshot.stream_row(position)?.with_context(|| format!("stream position {position} is missing"))?;
+        Ok(StreamRow { received: corrections.revision_time(position, row.received), ..row })
     });
     let rows = rows.collect::<anyhow::Result<Vec<StreamRow>>>()?;
     let Some(first) = rows.first() else {
         let history = History {
             created: listed.added,
-            modified: listed.added,
-            revisions: vec![WallMs(listed.added.0.div_ceil(1_000) * 1_000)],
+            modified: listed.modified,
+            revisions: vec![WallMs(listed.modified.0.div_ceil(1_000) * 1_000)],
             ..History::default()
         };
         return Ok(Some(ExportedRecord {
@@ -125,7 +149,7 @@ fn read(
     let issued = view.as_ref().and_then(View::as_alert).map_or(first.received, |alert| alert.issued_at);
     let mut history = History {
         created: issued.min(first.received),
-        modified: listed.added,
+        modified: listed.modified,
         is_expired: listed.summary.is_expired,
         ..History::default()
     };

@@ -155,7 +155,9 @@ impl NodeService {
                 let Some(View::Alert(alert)) = inner.shared.views.user_view(&snapshot, row.record)? else { continue };
                 let entries = inner.shared.views.source_entries(&snapshot, row.record)?;
                 let claim = inner.claim_of(row.record);
-                add_alert(&mut duty, &frontiers, (received_at(&snapshot, row.record)?, claim), &alert, &entries);
+                let received = received_at(&snapshot, row.record)?;
+                let received = received.map(|at| inner.current_listing().corrections().local_time(row.created, at));
+                add_alert(&mut duty, &frontiers, (received, claim), &alert, &entries);
             }
             duty.on_call = on_call(inner, &frontiers, &unreachable, clearance, at)?;
             duty.tlp = duty.on_call.iter().filter_map(|call| call.tlp).fold(duty.tlp, Tlp::max);

@@ -83,6 +83,8 @@ impl<'b> Round<'b> {
         skipped: &'b BTreeSet<ChangeAddress>,
     ) -> Round<'b> {
         let changes = batch.entries[from..].iter().map(|entry| usize::from(entry.header().change_count));
+        // A new incarnation may restart the HLC at a lower value.
+        let hlc = if batch.incarnation.is_some() { batch.hlc } else { batch.hlc.max(state.hlc) };
         Round {
             now: WallMs(0),
             views,
@@ -99,7 +101,7 @@ impl<'b> Round<'b> {
                 events: Vec::new(),
                 list_updates: Vec::new(),
                 quarantined: Vec::new(),
-                state: StateRow { hlc: batch.hlc.max(state.hlc), ..*state },
+                state: StateRow { hlc, ..*state },
                 usage: BTreeMap::new(),
                 heights: Vec::new(),
                 backlog: BTreeMap::new(),

@@ -2,7 +2,7 @@
 
 use vatra_model::change::{Edit, Op, RecordKind};
 use vatra_model::schema::alert_elements::SourceState;
-use vatra_model::{Change, Hlc, RecordId, SectionId};
+use vatra_model::{Change, RecordId, SectionId};
 use vatra_store::Snapshot;
 use vatra_stream::EventType;
 
@@ -15,7 +15,7 @@ pub const SOURCE_STATES: &str = "source_states";
 impl Views {
     /// Returns the operations of all changes that were imported into `records` from their source, oldest first.
     pub fn source_ops(&self, snapshot: &Snapshot, records: impl IntoIterator<Item = RecordId>) -> Result<Vec<Op>> {
-        let mut changes: Vec<(Hlc, Vec<Op>)> = Vec::new();
+        let mut changes: Vec<(_, Vec<Op>)> = Vec::new();
         let mut positions = Vec::new();
         for record in records {
             positions.extend(all_positions(snapshot, record)?);
@@ -37,13 +37,14 @@ impl Views {
                 Change::Edit(Edit { section: SectionId::Core, ops, .. }) if SourceState::in_ops(&ops).is_some() => ops,
                 _ => continue,
             };
-            changes.push((decoded.entry.header.hlc, ops));
+            // Unlike timestamps, state numbers follow causality even if a clock was wrong.
+            changes.push(((SourceState::in_ops(&ops).map(|state| state.number), decoded.entry.header.hlc), ops));
         }
-        changes.sort_by_key(|(hlc, _)| *hlc);
+        changes.sort_by_key(|(order, _)| *order);
         // A disconnected node can import an old version later than another node imports a new one.
-        let source_time = |(_, ops): &(Hlc, Vec<Op>)| SourceState::in_ops(ops).and_then(|state| state.modified_at);
-        if changes.iter().all(|change| source_time(change).is_some()) {
-            changes.sort_by_cached_key(source_time);
+        let source_time = |ops: &[Op]| SourceState::in_ops(ops).and_then(|state| state.modified_at);
+        if changes.iter().all(|(_, ops)| source_time(ops).is_some()) {
+            changes.sort_by_cached_key(|(_, ops)| source_time(ops));
         }
         Ok(changes.into_iter().flat_map(|(_, ops)| ops).collect())
     }

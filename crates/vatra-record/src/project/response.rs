@@ -1,6 +1,5 @@
 //! Projection of a response's cells to its view.
 
-use vatra_model::Hlc;
 use vatra_model::schema::NOTE_BYTES_MAX;
 use vatra_model::schema::alert_elements::write_element;
 use vatra_model::schema::enums::{Agreement, Assessment, Assistance};
@@ -13,7 +12,6 @@ use crate::project::{Cell, SectionMeta};
 /// The view of a response, with the metadata that the alert's view needs.
 pub(crate) struct ProjectedResponse {
     pub(crate) view: ResponseView,
-    pub(crate) newest: Hlc,
     pub(crate) is_newer: bool,
 }
 
@@ -27,7 +25,7 @@ pub(super) fn view(cells: &[Cell<'_>], meta: SectionMeta) -> ProjectedResponse {
     view.conflicts = merger.conflicts;
     view.modified_at = meta.newest_at;
     view.version = meta.heads;
-    ProjectedResponse { view, newest: meta.newest, is_newer: merger.is_newer || meta.is_newer }
+    ProjectedResponse { view, is_newer: merger.is_newer || meta.is_newer }
 }
 
 fn read(view: &mut ResponseView, merger: &mut Merger, group: &[Cell<'_>]) {

@@ -186,5 +186,13 @@ fn distinct_versions_have_distinct_modified_at() {
     assert_eq!(one.modified_at.to_ms(), other.modified_at.to_ms());
     assert_ne!(one.modified_at, other.modified_at);
     let responded = alert(&built(&[first, respond(3, "PL", 9, &[], vec![set("note", "x")])]));
-    assert_eq!(responded.modified_at.to_ms(), hlc(9).wall());
+    assert_eq!(responded.modified_at.to_ms(), hlc(0).wall(), "a response has its own time");
+    assert_eq!(responded.responses.values().map(|response| response.modified_at).max(), Some(hlc(9).wall()));
+}
+
+#[test]
+fn edit_from_clock_that_is_ahead_does_not_pin_modified_at() {
+    let ahead = edit(2, "UA", 9_000, &[1], vec![set("title", "a")]);
+    let view = alert(&built(&[create(1, 0, alert_ops()), ahead, edit(3, "UA", 5, &[2], vec![set("title", "b")])]));
+    assert_eq!(view.modified_at.to_ms(), hlc(5).wall());
 }

@@ -9,6 +9,8 @@ use vatra_model::wire::{
 };
 use vatra_model::{Frontier, LogId, MemberCode, MonoMs, NodeKey};
 
+use crate::input::Now;
+
 /// Maximum number of nodes per member whose beacons are kept. It suffices for five sites, and stops one member from
 /// displacing others.
 const NODES_PER_MEMBER_MAX: usize = 16;
@@ -17,6 +19,9 @@ const NODES_MAX: usize = MEMBERS_MAX * NODES_PER_MEMBER_MAX;
 
 /// Silence after which a node's beacon is no longer relayed to new peers, in milliseconds.
 pub(crate) const SILENT_MS: u64 = 1_800_000;
+
+/// Maximum difference between our clock and the time in a beacon that counts as current, in milliseconds.
+const CURRENT_MS: u64 = 60_000;
 
 /// The latest beacon and pulse of one node, with the heights accumulated from them.
 #[derive(Clone, Debug)]
@@ -134,6 +139,22 @@ impl Beacons {
         latest.pulse = pulse;
         self.nodes.insert(node, latest);
         true
+    }
+
+    /// Forgets what is known of a node if `beacon` was signed after the node was last heard, but would be rejected as old.
+    ///
+    /// Start times and initial counters come from the node's clock. Without this, a beacon from a clock that was ahead
+    /// would outrank all later ones.
+    pub(crate) fn forget_if_outdated(&mut self, beacon: &Beacon, now: Now) {
+        let Some(known) = self.nodes.get(&beacon.node) else { return };
+        let ranks_lower = match known.beacon.incarnation == beacon.incarnation {
+            true => (beacon.boot, beacon.counter) < (known.beacon.boot, known.beacon.counter),
+            false => beacon.opened < known.beacon.opened,
+        };
+        let is_current = beacon.clock.0.abs_diff(now.wall.0) < CURRENT_MS;
+        if ranks_lower && is_current && now.mono.since(known.last_seen) > 2 * CURRENT_MS {
+            self.nodes.remove(&beacon.node);
+        }
     }
 
     /// Ensures capacity for another node, and returns whether that succeeded. Only a direct peer may evict a node: the
@@ -313,6 +334,20 @@ mod tests {
             accept(&mut beacons, &beacon((10, 1), (9, 9), 3, true), true),
             "a direct beacon wins, because the node's clock may have gone back"
         );
+    }
+
+    #[test]
+    fn current_beacon_replaces_silent_one_from_a_clock_that_was_ahead() {
+        let wall = WallMs(10 * CURRENT_MS);
+        for (clock, silent_ms, is_accepted) in
+            [(wall, 3 * CURRENT_MS, true), (wall, CURRENT_MS, false), (WallMs(0), 3 * CURRENT_MS, false)]
+        {
+            let mut beacons = Beacons::default();
+            assert!(accept(&mut beacons, &beacon((u64::MAX, 1), (1, 1), 1, true), false));
+            let corrected = Beacon { clock, ..beacon((10, 2), (1, 1), 2, true) };
+            beacons.forget_if_outdated(&corrected, Now { mono: MonoMs(silent_ms), wall });
+            assert_eq!(accept(&mut beacons, &corrected, false), is_accepted, "{clock} after {silent_ms} ms");
+        }
     }
 
     #[test]

@@ -89,6 +89,7 @@ impl Gossiper<'_> {
         let (had_links, was_at) = self.gossip.beacons.get(&node).map(|latest| links(&latest.beacon)).unzip();
         let trust = self.trust;
         let is_direct = node == peer;
+        self.gossip.beacons.forget_if_outdated(&checked.beacon, now);
         if !self.gossip.beacons.accept(checked.beacon, checked.signed, is_direct, now.mono, |node| trust.member(node)) {
             return false;
         }

@@ -1,0 +1,38 @@
+//! The latest version timestamp that TAXII or a feed has served, kept in a file next to the store.
+//!
+//! After a clock that was ahead is corrected, only the versions up to this time have to stay in the future.
+
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
+
+use vatra_model::WallMs;
+
+/// The file `served` in the node directory, and the time that it contains.
+pub(crate) struct ServedFile {
+    path: PathBuf,
+    saved: Mutex<WallMs>,
+}
+
+impl ServedFile {
+    /// Reads the file in `dir`. A missing or invalid file means that nothing has been served.
+    pub(crate) fn load(dir: &Path) -> ServedFile {
+        let path = dir.join("served");
+        let saved = std::fs::read_to_string(&path).ok().and_then(|text| WallMs::parse(text.trim()));
+        ServedFile { path, saved: Mutex::new(saved.unwrap_or_default()) }
+    }
+
+    pub(crate) fn get(&self) -> WallMs {
+        *self.saved.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Durably raises the time to `served`. A failure is only logged, because a node with a full disk must keep serving.
+    pub(crate) fn raise(&self, served: WallMs) {
+        let mut saved = self.saved.lock().unwrap_or_else(PoisonError::into_inner);
+        if served > *saved {
+            *saved = served;
+            if let Err(error) = vatra_store::replace_file(&self.path, format!("{served}\n").as_bytes()) {
+                tracing::warn!(path = %self.path.display(), %error, "failed to record the latest served timestamp");
+            }
+        }
+    }
+}
