@@ -3,6 +3,7 @@
 mod catch_up;
 mod checks;
 mod deletion;
+mod endings;
 mod erasure;
 mod faults;
 mod forks;

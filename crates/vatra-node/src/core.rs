@@ -14,6 +14,7 @@ mod deletion;
 mod disk;
 mod edits;
 mod erasure;
+mod follow_up;
 mod imports;
 mod indicators;
 pub mod local;

@@ -59,6 +59,7 @@ pub mod crash_marker;
 pub mod entry_codec;
 mod error;
 pub mod expiry;
+pub mod follow_up;
 pub mod incarnations;
 pub mod key_ring;
 pub mod lineage;

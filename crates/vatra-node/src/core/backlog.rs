@@ -1,7 +1,8 @@
 //! Background work that runs between rounds.
 //!
 //! The backlog covers erasure and pruning, retries of entries that another software version quarantined, pending
-//! changes whose dependencies have arrived, re-emission of events for repaired entries and released origins, and expiry events.
+//! changes whose dependencies have arrived, follow-up changes, re-emission of events for repaired entries and released
+//! origins, and expiry events.
 
 use std::sync::Arc;
 
@@ -15,6 +16,7 @@ use vatra_replica::{Batch, Now};
 
 use super::deletion::DeletionState;
 use super::erasure::ErasureState;
+use super::follow_up::FollowUps;
 use super::origin_quarantine::OriginQuarantine;
 use super::pruning::Pruning;
 use super::{NodeCore, Output, ReaderUpdate};
@@ -35,6 +37,7 @@ pub(super) struct Backlog {
     pub(super) deletion: DeletionState,
     pub(super) pruning: Pruning,
     pub(super) origin_quarantine: OriginQuarantine,
+    pub(super) follow_ups: FollowUps,
 }
 
 impl Default for Backlog {
@@ -47,6 +50,7 @@ impl Default for Backlog {
             deletion: DeletionState::default(),
             pruning: Pruning::default(),
             origin_quarantine: OriginQuarantine::default(),
+            follow_ups: FollowUps::default(),
         }
     }
 }
@@ -68,6 +72,7 @@ impl NodeCore {
             ("scan for alerts to prune", NodeCore::continue_pruning),
             ("retry quarantined entries", NodeCore::retry_quarantined),
             ("apply pending changes", NodeCore::continue_projection),
+            ("write follow-up changes", NodeCore::continue_follow_ups),
             ("re-emit events", NodeCore::reemit_events),
             ("release quarantined origins", NodeCore::continue_release),
             ("emit expiry events", NodeCore::emit_expiry_events),
@@ -98,6 +103,7 @@ impl NodeCore {
             .chain(self.removal_deadline())
             .chain(self.deletion_deadline())
             .chain(self.pruning_deadline())
+            .chain(self.backlog.follow_ups.deadline())
             .min()?;
         Some(self.backlog.retry_at.map_or(due, |until| due.max(until)))
     }

@@ -322,7 +322,12 @@ impl NodeCore {
     /// Encodes a change, adding an explicit creation time if the HLC is ahead of the wall clock.
     ///
     /// The HLC follows the timestamps of other nodes, and a small correction of the clock does not reset it.
-    fn encode_with_time(&self, now: Now, mut change: Change, token_name: Option<&str>) -> Result<Vec<u8>, LocalError> {
+    pub(super) fn encode_with_time(
+        &self,
+        now: Now,
+        mut change: Change,
+        token_name: Option<&str>,
+    ) -> Result<Vec<u8>, LocalError> {
         if self.replica.latest_hlc().wall().0 > now.wall.0.saturating_add(STAMP_AHEAD_MS_MAX) {
             change.set_authored_at(now.wall);
         }

@@ -170,6 +170,7 @@ impl NodeCore {
     pub(super) fn publish(&mut self, projected: ProjectedChunk) -> Positions {
         self.projector.after_commit(&projected);
         projected.usage.iter().for_each(|(log, bytes)| self.replica.add_stored_bytes(*log, *bytes));
+        self.note_follow_ups(&projected);
         if projected.has_repairs {
             self.backlog.reemit_cursor = Some(Position(0));
         }

@@ -3,6 +3,7 @@
 //! This is the only way to widen disclosure, that is, to lower a label or add readers (ADR 0062).
 
 mod authorship;
+mod endings;
 
 use vatra_model::change::{Create, Source, TLP};
 use vatra_model::draft::{AlertCreates, AlertDraft, AlertPatch, DraftError, SetPatch};

@@ -10,6 +10,7 @@ use super::round::{EventPayload, Round, created_type, edited_type, increment_cou
 use super::{Projector, inject_faults};
 use crate::Result;
 use crate::error::Context;
+use crate::follow_up::FollowUp;
 use crate::pending::{PendingChange, section_of};
 use crate::quarantine::Reason;
 
@@ -33,6 +34,7 @@ impl Projector {
             return Ok(());
         };
         inject_faults(&change);
+        round.out.commit.index.extend(FollowUp::of_copy(record, &change).map(|copy| (copy.key(), Some(Vec::new()))));
         match self.apply_or_create(round, entry_index, index, record, &change) {
             Err(error) if !error.is_io() => {
                 // The stored record is corrupt. Defer the change, so that it does not block the rest of the log.

@@ -1,0 +1,62 @@
+//! Index of the records for which a node of their owner may have to write a further change.
+//!
+//! Every node writes these rows, and deletes those that do not concern its member. A row is written in the commit of the
+//! change that causes it, so a crash loses no work.
+
+use vatra_model::change::{Create, IdSource, Op};
+use vatra_model::{Change, RecordId};
+use vatra_store::{Commit, ReadError, Snapshot};
+
+const PREFIX: &[u8] = b"follow/";
+
+/// A reason to watch a record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bincode::Encode, bincode::Decode)]
+pub enum FollowUp {
+    /// An alert was readdressed. A concurrent ending of the original must reach the copy.
+    Copy {
+        /// The readdressed alert.
+        original: RecordId,
+        /// The alert that replaces it.
+        copy: RecordId,
+    },
+}
+
+impl FollowUp {
+    /// Returns the follow-up that `change` of `record` requires, if it creates a readdressed copy.
+    ///
+    /// Such a create supersedes the original, and uses the original's ID as its nonce.
+    pub(crate) fn of_copy(record: RecordId, change: &Change) -> Option<FollowUp> {
+        let Change::Create(Create { id_source: IdSource::Nonce(nonce), ops, .. }) = change else { return None };
+        let original = RecordId(*nonce);
+        let supersedes =
+            |op: &Op| matches!(op, Op::Add { set, key, .. } if set == "supersedes" && *key == original.to_string());
+        ops.iter().any(supersedes).then_some(FollowUp::Copy { original, copy: record })
+    }
+
+    /// Returns the key of the index row.
+    pub fn key(self) -> Vec<u8> {
+        [PREFIX, &vatra_model::codec::encode(&self)].concat()
+    }
+}
+
+/// Returns whether `commit` adds a follow-up.
+pub fn is_added_by(commit: &Commit) -> bool {
+    commit.index.iter().any(|(key, row)| row.is_some() && key.starts_with(PREFIX))
+}
+
+/// Returns up to `limit` follow-ups after the key `after`, and the key to continue from if there are more.
+///
+/// # Errors
+/// Fails if the store cannot be read.
+pub fn page(
+    snapshot: &Snapshot,
+    after: Option<&[u8]>,
+    limit: usize,
+) -> Result<(Vec<FollowUp>, Option<Vec<u8>>), ReadError> {
+    let page = snapshot.index_with_prefix(PREFIX, after, limit)?;
+    // Include rows with a checksum mismatch, because the key holds all the data.
+    let corrupt = page.corrupt.iter().map(|corruption| &corruption.key[..]);
+    let keys = page.rows.iter().map(|(key, _)| &key[..]).chain(corrupt);
+    let items = keys.filter_map(|key| vatra_model::codec::decode(key.strip_prefix(PREFIX)?, "a follow-up").ok());
+    Ok((items.collect(), page.last.filter(|_| page.has_more)))
+}
