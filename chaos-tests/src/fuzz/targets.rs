@@ -232,7 +232,7 @@ fn change(bytes: &[u8]) {
             assert!(edit.deps.len() <= CHANGE_DEPS_MAX);
             &edit.ops[..]
         }
-        Change::Open(_) | Change::Unknown { .. } => &[],
+        Change::Open(_) | Change::Tombstone(_) | Change::Unknown { .. } => &[],
     };
     assert!(ops.len() <= CHANGE_OPS_MAX);
     let newer = ops.iter().any(|op| matches!(op, vatra_model::Op::Unknown { .. }));

@@ -38,7 +38,7 @@ pub(crate) fn decode(entry: &CheckedEntry, author: MemberCode, origin: NodeKey) 
                 (record, view_of_create(record, id, author, hlc, create))
             }
             Change::Edit(edit) => (edit.record, None),
-            Change::Open(_) | Change::Unknown { .. } => return None,
+            Change::Open(_) | Change::Tombstone(_) | Change::Unknown { .. } => return None,
         };
         let unedited = view.map(|view| {
             let item = Digest::item(view.id(), &view.canonical_bytes());

@@ -48,5 +48,6 @@ mod site_state;
 mod sneakernet;
 mod stores;
 mod streams;
+mod tombstones;
 mod trust;
 mod writes;

@@ -2,13 +2,16 @@
 
 use chaos_tests::sim::{Federation, Setup, World};
 use serde_json::{Value, json};
+use vatra_model::change::Source;
 use vatra_model::charter::Retention;
 use vatra_model::draft::AlertPatch;
 use vatra_model::schema::enums::AlertStatus;
 use vatra_model::view::AlertView;
-use vatra_model::{Audience, RecordId};
+use vatra_model::{Audience, Position, RecordId};
 use vatra_node::core::ReaddressParams;
-use vatra_node::core::local::LocalOp;
+use vatra_node::core::local::{LocalError, LocalOp};
+use vatra_projection::listing::Listing;
+use vatra_stream::EventType;
 
 /// The owner's first node, the nodes of two other members, and the owner's second node.
 const OWNER: usize = 0;
@@ -155,4 +158,106 @@ fn clocks_of_one_member_neither_cause_nor_prevent_pruning() {
     world.run_for(4 * RETENTION_MS);
     assert_eq!(state(&world, NEWCOMER, record), None);
     world.converge(10_000);
+}
+
+fn import(world: &mut World, node: usize, item: u64) -> Result<RecordId, LocalError> {
+    let op = world.import_op(node, item, 1);
+    world.call(node, vec![op]).remove(0).map(|receipt| receipt.record)
+}
+
+/// Returns the types of the events that `node` has for `record`, and its status in the node's list.
+fn events_and_listed(world: &World, node: usize, record: RecordId) -> (Vec<EventType>, Option<AlertStatus>) {
+    let views = world.core(node).views();
+    let events = views.events(Position(0), 1_000).expect("the store is readable").0;
+    let listed = Listing::load(views).expect("the store is readable").get(record).map(|row| row.summary.status);
+    (events.iter().filter(|event| event.record == record).map(|event| event.event_type).collect(), listed)
+}
+
+/// Imports three items at the owner while its second node is cut off, ends or erases them, and waits until they and the
+/// erasure have been pruned.
+fn world_with_tombstones(seed: u64) -> (World, [RecordId; 3]) {
+    let mut world = world(seed, 1);
+    world.isolate(&[SIBLING]);
+    let records = [0, 1, 2].map(|item| import(&mut world, OWNER, item).expect("the item is new"));
+    end(&mut world, OWNER, records[0], AlertStatus::Cancelled);
+    end(&mut world, OWNER, records[1], AlertStatus::Resolved);
+    world.erase(OWNER, records[2]);
+    enable_pruning(&mut world);
+    world.run_for(2 * RETENTION_MS);
+    for _ in 0..2 {
+        world.skip(8 * 86_400_000);
+        world.run_for(2 * RETENTION_MS);
+    }
+    assert_eq!(records.map(|record| state(&world, READER, record)), [None; 3]);
+    (world, records)
+}
+
+#[test]
+fn tombstones_refuse_imports_at_every_node_until_a_person_republishes() {
+    let (mut world, records) = world_with_tombstones(5);
+    heal(&mut world);
+    world.restart(OWNER);
+    world.run_for(2_000);
+    let (cancelled, resolved) = (AlertStatus::Cancelled, AlertStatus::Resolved);
+    let refusals =
+        [LocalError::Tombstoned(cancelled), LocalError::Tombstoned(resolved), LocalError::Erased(records[2])];
+    for node in [OWNER, SIBLING] {
+        assert_eq!([0, 1, 2].map(|item| import(&mut world, node, item)), refusals.clone().map(Err));
+    }
+    assert!(import(&mut world, READER, 0).is_ok(), "another member's import is a different record");
+
+    let LocalOp::Upsert { mut create, parts, class, .. } = world.import_op(SIBLING, 0, 1) else { unreachable!() };
+    create.source = Source::Person;
+    call(&mut world, SIBLING, LocalOp::Create { create, parts, class });
+    world.converge(10_000);
+    let update = world.import_op(OWNER, 0, 2);
+    call(&mut world, OWNER, update);
+    world.converge(10_000);
+    let seen = alert(&world, READER, records[0]).expect("the alert is published again");
+    assert_eq!((seen.status, seen.title.as_str()), (AlertStatus::Active, "Item 0, revision 2"));
+}
+
+#[test]
+fn tombstone_defeats_import_of_lagging_node_in_either_order() {
+    let (mut world, records) = world_with_tombstones(6);
+    world.partition(&[vec![OWNER], vec![READER], vec![NEWCOMER], vec![SIBLING]]);
+    assert_eq!([0, 1, 2].map(|item| import(&mut world, SIBLING, item)), records.map(Ok));
+    // The reader has the tombstones first and the sibling the imports. Neither of them is the tombstones' signer.
+    world.transfer_bundles(SIBLING, READER);
+    world.run_for(500);
+    world.transfer_bundles(READER, SIBLING);
+    world.run_for(500);
+    for (record, status) in
+        records.into_iter().zip([AlertStatus::Cancelled, AlertStatus::Resolved, AlertStatus::Cancelled])
+    {
+        assert_eq!(alert(&world, READER, record), alert(&world, SIBLING, record));
+        assert_eq!(state(&world, READER, record), Some((status, false)));
+        assert_eq!(events_and_listed(&world, READER, record).1, Some(status));
+        let (events, listed) = events_and_listed(&world, SIBLING, record);
+        assert_eq!((events.len(), listed), (2, Some(status)), "{events:?}");
+    }
+    world.heal_all();
+    world.run_until(RETENTION_MS / 2, |world| world.view(NEWCOMER, records[0]).is_some()).expect("the import arrives");
+    world.run_for(3_000);
+    assert_eq!([READER, NEWCOMER].map(|node| state(&world, node, records[2])), [None; 2], "it is erased again");
+    heal(&mut world);
+}
+
+#[test]
+fn revoking_the_signer_of_a_tombstone_reactivates_the_import() {
+    let mut world = world(7, 1);
+    world.isolate(&[SIBLING]);
+    let record = import(&mut world, OWNER, 0).expect("the item is new");
+    world.erase(OWNER, record);
+    world.run_for(2_000);
+    world.partition(&[vec![OWNER], vec![READER], vec![NEWCOMER], vec![SIBLING]]);
+    import(&mut world, SIBLING, 0).expect("the sibling has no tombstone");
+    world.transfer_bundles(SIBLING, READER);
+    world.run_for(500);
+    assert_eq!(state(&world, READER, record), Some((AlertStatus::Cancelled, false)));
+    world.revoke_key(OWNER, SIBLING);
+    world.install_charter(READER);
+    world.run_for(2_000);
+    assert_eq!(events_and_listed(&world, READER, record).1, Some(AlertStatus::Active));
+    assert_eq!(state(&world, READER, record), Some((AlertStatus::Active, false)));
 }

@@ -30,16 +30,15 @@ const VERSIONS_MAX: usize = 16;
 pub(crate) async fn create<S: Service>(mut call: Call<S>) -> Result<Response, Problem> {
     let mut parameters = call.parameters()?;
     let is_preview = parameters.take_flag("preview")?;
-    parameters.finish(&["preview"])?;
+    let on_existing = if parameters.take_flag("republish")? { OnExisting::Republish } else { OnExisting::Keep };
+    parameters.finish(&["preview", "republish"])?;
     let nonce = call.nonce()?;
     let draft = AlertDraft::from_json(&call.json_body().await?)?;
     if is_preview {
         return Ok(to_json_response(StatusCode::OK, &call.service().preview_alert(&call.caller, draft).await?));
     }
-    let receipt = call
-        .service()
-        .create_alert(&call.caller, NewAlert { draft, nonce, on_existing: OnExisting::Keep }, IfMatch::default())
-        .await?;
+    let receipt =
+        call.service().create_alert(&call.caller, NewAlert { draft, nonce, on_existing }, IfMatch::default()).await?;
     Ok(create_response(&receipt, "/api/v1/alerts"))
 }
 

@@ -16,6 +16,8 @@ pub enum ServiceErrorKind {
     NotOwner,
     /// The request conflicts with the record's current state; the client should read it again (409).
     Conflict,
+    /// The external id belongs to a record that has ended or was erased, so an import should skip it (409).
+    Gone,
     /// The record changed after the client read it; the client should read it again (412).
     Stale,
     /// The disk is full. The request can be retried once an operator frees space (507).

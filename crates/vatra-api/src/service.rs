@@ -263,6 +263,8 @@ pub enum OnExisting {
     Keep,
     /// Applies the changes made at the alert's source, preserving local edits.
     Update,
+    /// Like `Keep`, but also creates an imported alert that has ended and has been pruned.
+    Republish,
 }
 
 /// Precondition for an update (`If-Match`, RFC 9110, section 13.1.1): the record must have one of these versions.

@@ -7,6 +7,7 @@
 mod decode;
 mod encode;
 mod keys;
+mod tombstone;
 
 use std::fmt;
 
@@ -18,6 +19,7 @@ use thiserror::Error;
 use decode::{RawChange, find_token_name};
 use encode::{encode_announcement, encode_create, encode_edit, encode_open};
 use keys::KEY_TYPE;
+pub use tombstone::Tombstone;
 
 use crate::audience::Audience;
 use crate::ids::{ChangeId, Incarnation, LogId, MemberCode, NodeKey, RecordId, digest16};
@@ -43,6 +45,8 @@ pub enum Change {
     Edit(Edit),
     /// Opening of a log. Appears in entry 0.
     Open(LogOpen),
+    /// Permanent marker of an imported record that has ended or was erased.
+    Tombstone(Tombstone),
     /// A change from a newer protocol version. It is stored and relayed, and reported as newer than this node.
     Unknown {
         /// Type number of the change.
@@ -151,6 +155,16 @@ pub struct Create {
     pub source: Source,
     /// Audience of the containing entry, or `None` for the federation. Not encoded: see [`Change::with_audience`].
     pub audience: Option<Audience>,
+}
+
+impl Create {
+    /// Returns whether a person publishes an imported alert again, which overrides its tombstone.
+    #[must_use]
+    pub fn is_republished(&self) -> bool {
+        self.kind == RecordKind::Alert
+            && self.source == Source::Person
+            && matches!(self.id_source, IdSource::External(_))
+    }
 }
 
 /// An edit of one section of a record.
@@ -323,7 +337,10 @@ impl Change {
     /// Attaches the audience of the entry that contains this change.
     #[must_use]
     pub fn with_audience(mut self, sealed_for: &Audience) -> Change {
-        if let Change::Create(Create { audience, .. }) | Change::Edit(Edit { audience, .. }) = &mut self {
+        if let Change::Create(Create { audience, .. })
+        | Change::Edit(Edit { audience, .. })
+        | Change::Tombstone(Tombstone { audience, .. }) = &mut self
+        {
             *audience = Some(sealed_for.clone());
         }
         self
@@ -342,7 +359,9 @@ impl Change {
     #[must_use]
     pub fn audience(&self) -> Option<&Audience> {
         match self {
-            Change::Create(Create { audience, .. }) | Change::Edit(Edit { audience, .. }) => audience.as_ref(),
+            Change::Create(Create { audience, .. })
+            | Change::Edit(Edit { audience, .. })
+            | Change::Tombstone(Tombstone { audience, .. }) => audience.as_ref(),
             Change::Open(_) | Change::Unknown { .. } => None,
         }
     }
@@ -355,7 +374,7 @@ impl Change {
         let (ops, register) = match self {
             Change::Create(create) => (&create.ops, ISSUED_AT),
             Change::Edit(edit) => (&edit.ops, MODIFIED_AT),
-            Change::Open(_) | Change::Unknown { .. } => return hlc.wall(),
+            Change::Open(_) | Change::Tombstone(_) | Change::Unknown { .. } => return hlc.wall(),
         };
         let explicit = ops.iter().find_map(|op| match op {
             Op::Set { field, value } if field == register => wall_time(value),
@@ -369,7 +388,7 @@ impl Change {
         let (ops, register) = match self {
             Change::Create(create) => (&mut create.ops, ISSUED_AT),
             Change::Edit(edit) => (&mut edit.ops, MODIFIED_AT),
-            Change::Open(_) | Change::Unknown { .. } => return,
+            Change::Open(_) | Change::Tombstone(_) | Change::Unknown { .. } => return,
         };
         let value = Value::Int(i64::try_from(at.0).unwrap_or(i64::MAX));
         ops.push(Op::Set { field: register.to_owned(), value });
@@ -392,6 +411,7 @@ impl Change {
             Change::Create(create) => encode_create(&mut e, create, token_name),
             Change::Edit(edit) => encode_edit(&mut e, edit, token_name),
             Change::Open(open) => encode_open(&mut e, open),
+            Change::Tombstone(tombstone) => tombstone.encode(&mut e),
             Change::Unknown { kind } => e.map(1).and_then(|e| e.u64(KEY_TYPE)).and_then(|e| e.u64(*kind)).map(|_| ()),
         }
         .expect("writing to a Vec cannot fail");

@@ -25,6 +25,7 @@ mod readdress;
 mod reemit;
 mod sealing;
 pub mod serve;
+mod tombstones;
 mod upsert;
 
 use std::collections::BTreeMap;

@@ -542,7 +542,8 @@ fn api_error(error: LocalError) -> ServiceError {
             ServiceErrorKind::NotOwner
         }
         LocalError::Ended(_) | LocalError::NoEffect | LocalError::ExternalIdTaken => ServiceErrorKind::Conflict,
-        LocalError::Erased(_) | LocalError::TooManyErased | LocalError::NotSealed => ServiceErrorKind::Conflict,
+        LocalError::Erased(_) | LocalError::Tombstoned(_) => ServiceErrorKind::Gone,
+        LocalError::TooManyErased | LocalError::NotSealed => ServiceErrorKind::Conflict,
         LocalError::NoSealingKey => ServiceErrorKind::Unavailable,
         LocalError::KeyReused | LocalError::DeletionUnauthorised => ServiceErrorKind::Invalid,
         LocalError::Stale(_) => ServiceErrorKind::Stale,
@@ -560,7 +561,11 @@ fn api_error(error: LocalError) -> ServiceError {
         LocalError::NotSealed => {
             rejection.with_field("tlp").with_remedy("readdress the alert to the members that may still read it")
         }
-        LocalError::ExternalIdTaken | LocalError::Erased(_) => rejection.with_field("external_id"),
+        LocalError::ExternalIdTaken => rejection.with_field("external_id"),
+        LocalError::Erased(_) => rejection.with_field("external_id").with_remedy("publish it without an external id"),
+        LocalError::Tombstoned(_) => rejection
+            .with_field("external_id")
+            .with_remedy("to publish it again, use `vatra alert publish --republish`, or `?republish=true` in the API"),
         LocalError::KeyReused => rejection.with_field("Idempotency-Key").with_remedy("use a new key for new content"),
         LocalError::Stale(_) => {
             rejection.with_field("If-Match").with_remedy("fetch the record again, then retry with its current ETag")

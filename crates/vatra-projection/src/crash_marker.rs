@@ -312,7 +312,7 @@ pub fn inject_crash(change: &vatra_model::Change) {
     let ops = match change {
         Change::Create(create) => &create.ops,
         Change::Edit(edit) => &edit.ops,
-        Change::Open(_) | Change::Unknown { .. } => return,
+        Change::Open(_) | Change::Tombstone(_) | Change::Unknown { .. } => return,
     };
     if ops.iter().any(|op| matches!(op, Op::Set { value: Value::Text(text), .. } if text == trigger)) {
         std::process::abort();

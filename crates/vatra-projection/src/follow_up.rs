@@ -1,4 +1,4 @@
-//! Index of the records for which a node of their owner may have to write a further change.
+//! Index of the records that may need a notice, or a further change by a node of their owner.
 //!
 //! Every node writes these rows, and deletes those that do not concern its member. A row is written in the commit of the
 //! change that causes it, so a crash loses no work.
@@ -18,6 +18,12 @@ pub enum FollowUp {
         original: RecordId,
         /// The alert that replaces it.
         copy: RecordId,
+    },
+    /// A tombstone has begun or ceased to end an alert. Subscribers may need a notice, and the owner may have to erase
+    /// the alert again.
+    Tombstone {
+        /// The imported alert.
+        record: RecordId,
     },
 }
 

@@ -136,6 +136,7 @@ impl Listing {
             match (row.digest_item, row.record.ok().and_then(|record| record.view())) {
                 (None, _) => listing.hide(&record),
                 (Some(_), Some(view)) => {
+                    let view = views.with_tombstone(&snapshot, view)?;
                     listing.set_summary(&record, expiry::summary(&views.with_charter(&snapshot, view), watermark))
                 }
                 (Some(_), None) => {}

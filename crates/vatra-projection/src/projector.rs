@@ -15,6 +15,7 @@ mod restoration;
 mod retraction;
 mod round;
 mod rows;
+mod tombstones;
 mod unsealing;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -212,6 +213,7 @@ impl Projector {
         origins.set_forks(strays::forks(reader)?.values());
         let quarantine = Arc::new(Quarantine::load(&snapshot, &origins)?);
         let views = Arc::new(Views::new(reader.clone(), origins));
+        views.check_for_tombstones(&snapshot)?;
         let mut projector = Projector::new(views, metrics, quarantine, stored_state(reader)?, incarnation);
         projector.backlog = pending::load_backlog(&snapshot)?;
         projector.expiry.watermark = expiry::watermark(&snapshot)?;

@@ -4,9 +4,12 @@ mod documents;
 mod items;
 mod source_states;
 mod standing;
+mod stream_rows;
+pub mod tombstones;
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use vatra_model::draft::StoredPart;
@@ -19,7 +22,7 @@ use vatra_model::view::{AlertView, PartView, Summary, View};
 use vatra_model::{Change, ChangeId, Entry, EntryHash, LogId, Position, RecordId, RecordKind, Seq, WallMs};
 use vatra_record::{AuthoredChange, Record};
 use vatra_seal::{ContentKey, OpenError};
-use vatra_store::{PAGE_ROWS_MAX, PageLimits, ReadError, Reader, Snapshot, StreamRow};
+use vatra_store::{PageLimits, ReadError, Reader, Snapshot, StreamRow};
 use vatra_stream::{EventType, Origin, StoredEvent};
 
 use crate::entry_codec::unpack_entry;
@@ -33,6 +36,7 @@ pub use documents::{AppliedRetraction, DocumentRow, RETRACT_PREFIX};
 use items::ItemCache;
 pub use items::{ListItem, ResponseStatus, SourceEntry, received_at, response_statuses};
 pub use source_states::SOURCE_STATES;
+pub use stream_rows::{all_positions, event_kind, event_type, has_position};
 
 /// Capacity of the decoded-entry cache. Adjacent stream rows usually refer to the same entry.
 const ENTRY_CACHE_CAPACITY: usize = 8;
@@ -61,6 +65,7 @@ pub struct Views {
     packers: Mutex<Vec<Packer>>,
     entries: Mutex<VecDeque<Arc<DecodedEntry>>>,
     items: Mutex<ItemCache>,
+    may_have_tombstones: AtomicBool,
 }
 
 /// A record together with its parts, which users see as a single record.
@@ -106,7 +111,14 @@ pub struct DecodedEntry {
 impl Views {
     /// Creates a `Views` over `reader`.
     pub fn new(reader: Reader, origins: Arc<Origins>) -> Views {
-        Views { reader, origins, packers: Mutex::default(), entries: Mutex::default(), items: Mutex::default() }
+        Views {
+            reader,
+            origins,
+            packers: Mutex::default(),
+            entries: Mutex::default(),
+            items: Mutex::default(),
+            may_have_tombstones: true.into(),
+        }
     }
 
     /// Loads the CRDT state of `record`, or returns `None` if the record is unknown.
@@ -125,7 +137,9 @@ impl Views {
 
     /// Returns the view of `record`, or `None` if the record is unknown or its create has not arrived.
     pub fn view(&self, snapshot: &Snapshot, record: RecordId) -> Result<Option<View>> {
-        let view = self.read_view(snapshot, record).map(|view| view.map(|view| self.with_charter(snapshot, view)));
+        let view = self.read_view(snapshot, record);
+        let view = view.and_then(|view| view.map(|view| self.with_tombstone(snapshot, view)).transpose());
+        let view = view.map(|view| view.map(|view| self.with_charter(snapshot, view)));
         view.or_else(|error| {
             // If the sealing key was removed, treat the record as unknown, as a relay does.
             for position in all_positions(snapshot, record)? {
@@ -562,35 +576,6 @@ impl DecodedEntry {
             earlier: [row.before.as_ref().and_then(Summary::from_bytes), retracted],
             view,
         })
-    }
-}
-
-/// Returns the number that represents `event_type` in stream rows.
-pub fn event_kind(event_type: EventType) -> u8 {
-    let index =
-        EventType::ALL.iter().position(|known| *known == event_type).expect("`EventType::ALL` should list every type");
-    u8::try_from(index).expect("event kinds should fit in a byte")
-}
-
-/// Returns the event type for a stream row's `kind`, ignoring the notice flag.
-pub fn event_type(kind: u8) -> Option<EventType> {
-    EventType::ALL.get(usize::from(kind & !StreamRow::NOTICE)).copied()
-}
-
-/// Returns whether `record` has a stream position. It has none before its create arrives or after that is dropped.
-pub fn has_position(snapshot: &Snapshot, record: RecordId) -> Result<bool, ReadError> {
-    Ok(snapshot.id(record)?.is_some_and(|id| id.created > Position(0)))
-}
-
-/// Returns the stream positions of all changes of `record`, oldest first.
-pub fn all_positions(snapshot: &Snapshot, record: RecordId) -> Result<Vec<Position>, ReadError> {
-    let mut all = Vec::new();
-    let mut after = Position(0);
-    loop {
-        let positions = snapshot.history(record, after, PAGE_ROWS_MAX)?;
-        let Some(last) = positions.last() else { return Ok(all) };
-        after = *last;
-        all.extend(positions);
     }
 }
 

@@ -161,7 +161,7 @@ impl Record {
         let verdict = match authored.change {
             Change::Create(create) => self.apply_create(authored, create),
             Change::Edit(edit) => self.apply_edit(authored, edit),
-            Change::Open(_) | Change::Unknown { .. } => Err(RejectReason::NotRecordChange),
+            Change::Open(_) | Change::Tombstone(_) | Change::Unknown { .. } => Err(RejectReason::NotRecordChange),
         };
         verdict.unwrap_or_else(ApplyOutcome::Rejected)
     }
@@ -339,6 +339,13 @@ impl Record {
     #[must_use]
     pub fn contains(&self, section: SectionId, change: &ChangeId) -> bool {
         self.sections.get(&section).is_some_and(|section| section.graph.contains(change))
+    }
+
+    /// Returns whether no person has changed the core section.
+    #[must_use]
+    pub fn is_automatic(&self) -> bool {
+        let core = self.sections.get(&SectionId::Core);
+        core.is_none_or(|core| core.graph.applied().all(|node| node.source.is_automatic()))
     }
 
     /// Returns whether a change is in the causal graph of any section.

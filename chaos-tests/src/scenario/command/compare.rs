@@ -134,7 +134,7 @@ fn entries(simulation: &Simulation, selector: &EntrySelector) -> TracedEntries {
                 .filter_map(|change| match &change {
                     Change::Create(create) => author.map(|author| record_id(author, create).to_string()),
                     Change::Edit(edit) => Some(edit.record.to_string()),
-                    Change::Open(_) | Change::Unknown { .. } => None,
+                    Change::Open(_) | Change::Tombstone(_) | Change::Unknown { .. } => None,
                 })
                 .collect();
             if selector.matches(log, seq, entry.hash(), &records) {

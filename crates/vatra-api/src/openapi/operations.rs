@@ -83,6 +83,8 @@ impl OperationSpec {
                 self.created(schemas);
                 let preview = "Return the members that would be able to read the alert, without publishing it";
                 self.parameter("query", "preview", preview, json!({"type": "boolean", "default": false}));
+                let republish = "Create the alert even if its external id belongs to one that ended and was pruned";
+                self.parameter("query", "republish", republish, json!({"type": "boolean", "default": false}));
                 let either = json!({"anyOf": [schemas.response::<Receipt>(), schemas.response::<Preview>()]});
                 self.ok("The alert already existed, or the result of a preview", "application/json", either);
             }

@@ -9,7 +9,7 @@ use super::keys::*;
 use super::keys::{KEY_HEAD, KEY_WRAPS};
 use super::{
     ActorId, Change, ChangeError, Create, Edit, IdSource, KeyAnnouncement, LogOpen, Op, RecordKind, SectionId, Seen,
-    Source, Value,
+    Source, Tombstone, Value,
 };
 use crate::cbor;
 use crate::ids::{ChangeId, Incarnation, LogId, MemberCode, ParseIdError, RecordId};
@@ -17,6 +17,7 @@ use crate::limits::{
     CHANGE_BYTES_MAX, CHANGE_DEPS_MAX, CHANGE_OPS_MAX, CHANGE_SEEN_MAX, EXTERNAL_ID_BYTES_MAX, FIELD_NAME_BYTES_MAX,
     RECORD_WRITERS_MAX, SET_KEY_BYTES_MAX,
 };
+use crate::schema::enums::AlertStatus;
 
 /// Maximum number of top-level keys in a change, including unknown keys.
 const CHANGE_KEYS_MAX: usize = 64;
@@ -39,6 +40,8 @@ pub(super) struct RawChange {
     predecessors: Vec<(LogId, u64)>,
     wraps: Option<Vec<u8>>,
     head: Option<Vec<u8>>,
+    status: Option<AlertStatus>,
+    erased: Option<ChangeId>,
     has_unknown_kind: bool,
 }
 
@@ -89,6 +92,8 @@ impl RawChange {
             KEY_HEAD => self.head = Some(read_bytes(d, "head")?),
             KEY_INCARNATION => self.incarnation = Some(Incarnation(cbor::unsigned(d, "incarnation")?)),
             KEY_PREDECESSORS => self.predecessors = read_predecessors(d)?,
+            KEY_STATUS => self.status = AlertStatus::find(cbor::text(d, "status", FIELD_NAME_BYTES_MAX)?),
+            KEY_ERASED => self.erased = Some(ChangeId(cbor::fixed(d, "erased create")?)),
             _ => cbor::skip(d, "an unknown value")?,
         }
         Ok(())
@@ -123,6 +128,12 @@ impl RawChange {
                 certificate: self.certificate.ok_or(missing("certificate"))?,
                 incarnation: self.incarnation.ok_or(missing("incarnation"))?,
                 predecessors: self.predecessors,
+            })),
+            TYPE_TOMBSTONE => Ok(Change::Tombstone(Tombstone {
+                record: self.record.ok_or(missing("record"))?,
+                status: self.status.filter(|status| status.is_terminal()).ok_or(missing("final status"))?,
+                erased: self.erased,
+                audience: None,
             })),
             kind => Ok(Change::Unknown { kind }),
         }

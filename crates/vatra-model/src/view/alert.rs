@@ -161,7 +161,7 @@ pub struct AlertView {
     /// Present if the alert is active although its owner is no longer a full member.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner_status: Option<OwnerStatus>,
-    /// Present if the charter ended the alert, and none of its writers did.
+    /// Present if the charter or a tombstone ended the alert, and none of its writers did.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub end_reason: Option<EndReason>,
     /// Whether `cancel_disputed` was set before the charter ended the alert.

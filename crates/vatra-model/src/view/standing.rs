@@ -23,6 +23,8 @@ pub enum OwnerStatus {
 pub enum EndReason {
     /// The owner was removed from the federation, and no other writer remained.
     MemberRemoved,
+    /// The alert was imported again after its owner had ended or erased it.
+    Tombstone,
 }
 
 impl View {

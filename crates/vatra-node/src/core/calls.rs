@@ -213,6 +213,7 @@ impl NodeCore {
         effects: &mut Vec<Effect>,
     ) {
         let record = op.record(self.me.member);
+        let is_erasure = matches!(op, LocalOp::Erase { .. });
         if self.calls.touched.contains(&record) {
             self.calls.deferred.push((call, index, op));
             return;
@@ -242,6 +243,9 @@ impl NodeCore {
                     Input::Publish { token, readers: None, class: Class::Priority, changes },
                     effects,
                 );
+                if is_erasure {
+                    self.publish_erasure_tombstone(now, snapshot, record, effects);
+                }
                 Ok(())
             }
             Ok(Outcome::Unchanged(receipt)) => {
@@ -357,14 +361,15 @@ impl NodeCore {
         if let LocalOp::DeleteNow { statements, signature, .. } = op {
             return self.delete_now(record, statements, signature);
         }
-        if let LocalOp::Create { .. } | LocalOp::Upsert { .. } = op {
+        if let LocalOp::Create { create, .. } | LocalOp::Upsert { create, .. } = &op {
             if self.backlog.erasure.own.contains(&record) {
                 return Err(LocalError::Erased(record));
             }
             let id = snapshot.id(record)?.filter(|id| id.created > Position(0));
             let view =
                 if id.is_some() { self.projector.views.view(snapshot, record).map_err(unreadable)? } else { None };
-            return match (op, id.zip(view)) {
+            let is_republished = self.check_tombstones(snapshot, record, create, view.as_ref())?;
+            return match (op, id.zip(view).filter(|_| !is_republished)) {
                 (LocalOp::Create { create, parts, class } | LocalOp::Upsert { create, parts, class, .. }, None) => {
                     if options.versions.is_some() {
                         return Err(LocalError::NotFound(record));
@@ -380,6 +385,7 @@ impl NodeCore {
         let loaded = self.projector.views.record(snapshot, record).map_err(unreadable)?;
         let visible = loaded.and_then(|loaded| loaded.view().map(|view| (loaded, view)));
         let Some((loaded, view)) = visible else { return Err(LocalError::NotFound(record)) };
+        let view = self.projector.views.with_tombstone(snapshot, view).map_err(unreadable)?;
         options.check(self.me.member, &view)?;
         if let LocalOp::Erase { reason, .. } = &op {
             return self.erase(snapshot, &view, reason);

@@ -83,6 +83,7 @@ impl NodeCore {
         for item in items {
             let progress = match item {
                 FollowUp::Copy { original, copy } => self.forward_ending(now, &snapshot, original, copy),
+                FollowUp::Tombstone { record } => self.review_tombstone(now, &snapshot, record),
             };
             match progress {
                 Ok(Progress::Watching) => {}
@@ -111,12 +112,23 @@ impl NodeCore {
 
     /// Queues changes with one audience for signing in the next round. The result is not tracked.
     pub(super) fn queue_changes(&mut self, now: Now, class: Class, changes: Vec<Change>) -> Result<(), LocalError> {
-        let Some(first) = changes.first() else { return Ok(()) };
+        let publication = self.publication(now, class, changes)?;
+        self.queued_inputs.extend(publication);
+        Ok(())
+    }
+
+    /// Returns the input that publishes the node's own `changes`, or `None` if there are none.
+    pub(super) fn publication(
+        &mut self,
+        now: Now,
+        class: Class,
+        changes: Vec<Change>,
+    ) -> Result<Option<Input>, LocalError> {
+        let Some(first) = changes.first() else { return Ok(None) };
         let readers = self.readers_of(first)?;
         let changes = changes.into_iter().map(|change| self.encode_with_time(now, change, None));
         let changes = changes.collect::<Result<_, _>>()?;
         // Token 0 never matches a client's publication, because those start at 1.
-        self.queued_inputs.push(Input::Publish { token: 0, readers, class, changes });
-        Ok(())
+        Ok(Some(Input::Publish { token: 0, readers, class, changes }))
     }
 }

@@ -164,6 +164,9 @@ pub enum LocalError {
     /// This member has erased the record.
     #[error("record {0} was erased and cannot be recreated")]
     Erased(RecordId),
+    /// The imported alert ended with this status and has been pruned.
+    #[error("the alert with this external id was {0} earlier, so it is not imported again")]
+    Tombstoned(AlertStatus),
     /// This node or its member has reached the limit of erased changes. Every node tracks each erased change until it is pruned.
     #[error(
         "this node has reached the limit of erased changes; erasures stop counting after the charter's \

@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use vatra_model::change::Tombstone;
 use vatra_model::charter::Retention;
 use vatra_model::erasure::{DroppedChanges, Pruned, RANGES_MAX, STATEMENT_ITEMS_MAX, Statement};
 use vatra_model::schema::enums::AlertStatus;
@@ -32,6 +33,8 @@ const STEP_ROWS: usize = 2_048;
 /// Maximum number of key announcements in this node's log that are older than the retention period. Above this, it
 /// starts a new incarnation, because announcements are removed only with their whole log.
 const OLD_KEYS_MAX: usize = 4;
+/// Maximum number of tombstones that one scan writes.
+const SCAN_TOMBSTONES_MAX: usize = 16_384;
 
 #[derive(Default)]
 pub(super) struct Pruning {
@@ -80,6 +83,8 @@ struct PruneScan {
     /// This member's changes whose grace period has ended.
     deleted: Arc<DroppedChanges>,
     selected: BTreeSet<RecordId>,
+    /// The tombstones that must be written and replicated before a later scan prunes their alerts.
+    tombstones: BTreeMap<RecordId, Tombstone>,
     /// Stream position up to which no selected record has changed. A record that changes later may be active again.
     verified_to: Position,
 }
@@ -125,6 +130,10 @@ impl NodeCore {
             match since.last.filter(|_| since.has_more) {
                 Some(last) => scan.verified_to = last,
                 None => {
+                    if !scan.tombstones.is_empty() {
+                        self.backlog.pruning.due = now.mono.plus(interval.min(FIRST_SCAN_DELAY_MS));
+                    }
+                    self.queue_tombstones(now, std::mem::take(&mut scan.tombstones).into_values());
                     self.finish_scan(&snapshot, scan);
                     return Ok(());
                 }
@@ -177,6 +186,7 @@ impl NodeCore {
             pruned_before: self.replica.removals().for_member(member).pruned.clone(),
             deleted: self.replica.removals().deleted(member).clone(),
             selected: BTreeSet::new(),
+            tombstones: BTreeMap::new(),
             verified_to: Position(self.disk.next_position().0 - 1),
         }
     }
@@ -339,6 +349,15 @@ impl PruneScan {
                     alert.writers.iter().any(|writer| self.behind.contains(writer)) || !(can_decrypt || has_ended);
                 if !is_old || may_lack_edit {
                     return Ok(Vec::new());
+                }
+                if let Some(tombstone) = super::tombstones::for_pruning(&alert) {
+                    let stored = views.tombstones(snapshot, record, self.member)?;
+                    if !stored.iter().any(|(_, entry)| self.is_replicated(entry)) {
+                        if stored.is_empty() && self.tombstones.len() < SCAN_TOMBSTONES_MAX {
+                            self.tombstones.insert(record, tombstone);
+                        }
+                        return Ok(Vec::new());
+                    }
                 }
                 alert.all_parts()
             }

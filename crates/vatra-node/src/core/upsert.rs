@@ -159,7 +159,7 @@ fn with_op(mut change: Change, op: &Op) -> Change {
     match &mut change {
         Change::Create(create) => create.ops.push(op.clone()),
         Change::Edit(edit) => edit.ops.push(op.clone()),
-        Change::Open(_) | Change::Unknown { .. } => {}
+        Change::Open(_) | Change::Tombstone(_) | Change::Unknown { .. } => {}
     }
     change
 }

@@ -251,7 +251,9 @@ impl<P: FnMut(u64, u64)> Inspector for NodeInspector<P> {
         match Change::decode(opened.as_deref().unwrap_or(bytes)).map_err(|error| error.to_string())? {
             Change::Edit(edit) if edit.record != row.record => Err("change refers to another record".into()),
             Change::Create(_) | Change::Edit(_) => Ok(()),
-            Change::Open(_) | Change::Unknown { .. } => Err("change does not refer to a record".into()),
+            Change::Open(_) | Change::Tombstone(_) | Change::Unknown { .. } => {
+                Err("change does not refer to a record".into())
+            }
         }
     }
 

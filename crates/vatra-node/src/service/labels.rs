@@ -84,7 +84,7 @@ impl<'s> LabelAudit<'s> {
             }
             Ok(receipt) => receipt.changed.then_some("done"),
             Err(error) => match error.kind {
-                Kind::NotCleared | Kind::NotOwner | Kind::NotFound | Kind::Conflict => Some("forbidden"),
+                Kind::NotCleared | Kind::NotOwner | Kind::NotFound | Kind::Conflict | Kind::Gone => Some("forbidden"),
                 Kind::Fault => Some("unknown"),
                 Kind::Invalid
                 | Kind::Stale

@@ -299,7 +299,7 @@ pub(crate) fn history_page(
         let (section, action, ops, source) = match &change {
             Change::Create(create) => (SectionId::Core, "create", &create.ops, create.source),
             Change::Edit(edit) => (edit.section, "edit", &edit.ops, edit.source),
-            Change::Open(_) | Change::Unknown { .. } => continue,
+            Change::Open(_) | Change::Tombstone(_) | Change::Unknown { .. } => continue,
         };
         let id = decoded.change_id(row.change_index);
         if !seen.insert(id) {

@@ -7,7 +7,7 @@ use vatra_api::{
     Administration, AuditEvent, Caller, ExerciseStatus, IfMatch, NewAlert, OnExisting, Receipt, ServiceError,
     ServiceErrorKind,
 };
-use vatra_model::change::{Create, IdSource, record_id};
+use vatra_model::change::{Create, IdSource, Source as ChangeSource, record_id};
 use vatra_model::draft::AlertCreates;
 use vatra_model::schema::enums::Tlp;
 use vatra_model::{Audience, MemberCode, RecordId};
@@ -164,6 +164,9 @@ fn create_op(member: MemberCode, alert: NewAlert) -> Result<LocalOp, ServiceErro
     let create = Box::new(create);
     Ok(match alert.on_existing {
         OnExisting::Keep => LocalOp::Create { create, parts, class },
+        OnExisting::Republish => {
+            LocalOp::Create { create: Box::new(Create { source: ChangeSource::Person, ..*create }), parts, class }
+        }
         OnExisting::Update => LocalOp::Upsert { create, parts, class, is_partial },
     })
 }

@@ -29,6 +29,10 @@ impl Projector {
             round.quarantine(&decoded, index, reason);
             return Ok(());
         };
+        if let Change::Tombstone(tombstone) = change {
+            round.add_tombstone(&decoded, index, tombstone);
+            return Ok(());
+        }
         let Some(record) = record_of(&change, &decoded) else {
             self.metrics.newer.inc_by(u64::from(matches!(change, Change::Unknown { .. })));
             return Ok(());
@@ -56,6 +60,7 @@ impl Projector {
     ) -> Result<()> {
         // Fast path: build the view of a new record directly from its create, without a CRDT document.
         if let Change::Create(create) = change
+            && !create.is_republished()
             && !round.records.contains_key(&record)
             && round.snapshot.id(record)?.is_none()
         {

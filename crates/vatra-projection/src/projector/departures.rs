@@ -91,8 +91,8 @@ impl Projector {
         Ok(())
     }
 
-    /// Emits a notice for the record that `created` creates, unless its latest event already reflects the charter.
-    fn emit_departure_notice(&self, round: &mut Round<'_>, created: &StreamRow) -> Result<()> {
+    /// Emits a notice for the record that `created` creates, unless its latest event already has its status.
+    pub(super) fn emit_departure_notice(&self, round: &mut Round<'_>, created: &StreamRow) -> Result<()> {
         let (snapshot, record) = (&round.snapshot, created.record);
         let Some(view) = self.views.view(snapshot, record)? else { return Ok(()) };
         let latest = all_positions(snapshot, record)?.pop().unwrap_or(created.position);

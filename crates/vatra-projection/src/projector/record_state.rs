@@ -70,6 +70,7 @@ impl Projector {
             round.bytes += loaded.weight();
             state.digest_item = item;
             let view = item.and_then(|_| loaded.view());
+            let view = view.map(|view| self.views.with_tombstone(&round.snapshot, view)).transpose()?;
             state.record = Some(loaded);
             view
         } else {
@@ -122,6 +123,8 @@ impl RecordState {
 
     /// Sets the record's view, and updates the digest and the expiry index. Returns the payload for its event.
     pub(super) fn set_view(&mut self, round: &mut Round<'_>, record: RecordId, view: &View) -> EventPayload {
+        let with_tombstone = round.with_tombstone(view, self.record.as_ref());
+        let view = with_tombstone.as_ref().unwrap_or(view);
         let with_charter = round.with_charter(view);
         let view = with_charter.as_ref().unwrap_or(view);
         if let Some(item) = self.digest_item.take() {

@@ -287,7 +287,12 @@ impl Projector {
         }
         if self.views.is_past_end(&decoded) {
             let changes = (0..decoded.entry.header.change_count).filter_map(|index| decoded.change(index).ok());
-            affected.extend(changes.filter_map(|change| record_of(&change, &decoded)));
+            for change in changes {
+                if let Change::Tombstone(tombstone) = &change {
+                    round.review_tombstones(tombstone.record);
+                }
+                affected.extend(record_of(&change, &decoded));
+            }
         } else if scan.raised_from.is_some_and(|earlier| !earlier.covers(seq, decoded.hash)) {
             let skip_reason = self.begin_entry(round, &decoded.origin, decoded.hash);
             round.entries.push(decoded);

@@ -4,10 +4,10 @@ use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
-use vatra_model::change::record_id;
+use vatra_model::change::{Tombstone, record_id};
 use vatra_model::erasure::ErasureLedger;
 use vatra_model::view::{Digest, Summary, View};
-use vatra_model::{Change, NodeKey, Op, Position, RecordId, RecordKind, SectionId, Value, WallMs};
+use vatra_model::{Change, MemberCode, NodeKey, Op, Position, RecordId, RecordKind, SectionId, Value, WallMs};
 use vatra_record::{MissingDependency, Record};
 use vatra_replica::Batch;
 use vatra_store::{Commit, ReadError, Snapshot, StreamRow};
@@ -40,7 +40,7 @@ pub(super) struct EventPayload {
 pub(super) struct Round<'b> {
     /// The local time.
     pub(super) now: WallMs,
-    views: Arc<Views>,
+    pub(super) views: Arc<Views>,
     pub(super) snapshot: Snapshot,
     pub(super) entries: Vec<Arc<DecodedEntry>>,
     pub(super) records: HashMap<RecordId, RecordState>,
@@ -68,6 +68,8 @@ pub(super) struct Round<'b> {
     pub(super) parts: BTreeMap<RecordId, RecordId>,
     /// Alerts whose events need an indicator count that is derived from their parts.
     pub(super) recounts: BTreeSet<RecordId>,
+    /// The tombstones in this chunk, by record and author.
+    pub(super) tombstones: BTreeMap<(RecordId, MemberCode), Vec<Tombstone>>,
 }
 
 impl<'b> Round<'b> {
@@ -127,6 +129,7 @@ impl<'b> Round<'b> {
             ledger: ErasureLedger::default(),
             parts: BTreeMap::new(),
             recounts: BTreeSet::new(),
+            tombstones: BTreeMap::new(),
         }
     }
 
@@ -285,7 +288,7 @@ pub(super) fn record_of(change: &Change, decoded: &DecodedEntry) -> Option<Recor
     match change {
         Change::Create(create) => Some(record_id(decoded.origin.member, create)),
         Change::Edit(edit) => Some(edit.record),
-        Change::Open(_) | Change::Unknown { .. } => None,
+        Change::Open(_) | Change::Tombstone(_) | Change::Unknown { .. } => None,
     }
 }
 

@@ -36,6 +36,9 @@ pub(crate) struct PublishArgs {
     creation: CreationFields,
     #[command(flatten)]
     to: To,
+    /// Publish even if the external ID belongs to an alert that has ended and has been pruned.
+    #[arg(long)]
+    republish: bool,
     /// Show who could read the alert, without publishing it.
     #[arg(long)]
     dry_run: bool,
@@ -93,7 +96,8 @@ pub(crate) fn publish(args: &PublishArgs, target: &Target, out: &mut Printer) ->
     }
     let key = args.idempotency_key.clone().unwrap_or_else(|| uuid::Uuid::new_v4().to_string());
     let headers = [("idempotency-key", key.as_str())];
-    let sent = target.connect()?.send(Method::POST, "/api/v1/alerts", Some(&Value::Object(alert)), &headers);
+    let path = if args.republish { "/api/v1/alerts?republish=true" } else { "/api/v1/alerts" };
+    let sent = target.connect()?.send(Method::POST, path, Some(&Value::Object(alert)), &headers);
     let response = sent.inspect_err(|error| {
         // The node may have committed the alert before the connection failed, so a retry needs the same key.
         if matches!(error, ApiError::Unreachable { .. }) {

@@ -47,6 +47,7 @@ pub(crate) fn print(alert: &Value, out: &mut Printer) -> io::Result<()> {
         out.line(&print::health(false, "cancellation disputed: the alert was updated and cancelled concurrently"))?;
     }
     let standing = match ["end_reason", "owner_status"].map(|name| alert.get(name).and_then(Value::as_str)) {
+        [Some("tombstone"), _] => Some("imported again after its owner had ended or erased it"),
         [Some(_), _] => Some("ended because its owner was removed from the federation"),
         [_, Some("observer")] => Some("the owner is now an observer and can no longer update this alert"),
         [_, Some(_)] => Some("the owner was removed from the federation; the other writers maintain this alert"),

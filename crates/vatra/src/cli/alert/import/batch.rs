@@ -39,6 +39,8 @@ pub(super) enum LineOutcome {
     Updated { kept: Vec<String> },
     /// The alert was already up to date.
     Unchanged,
+    /// The alert had ended or was erased, and was not created again.
+    Skipped,
     /// The node rejected the line and changed nothing.
     Rejected(Problem),
 }
@@ -111,6 +113,7 @@ fn read_response(
 
 fn outcome(response: ResponseLine) -> LineOutcome {
     match (&response.problem, response.created, response.changed) {
+        (Some(problem), ..) if problem["type"] == "urn:vatra:problem:gone" => LineOutcome::Skipped,
         (Some(problem), ..) => LineOutcome::Rejected(Problem::from_json(problem, 0)),
         (None, Some(false), Some(true)) => LineOutcome::Updated { kept: response.kept },
         (None, Some(false), _) => LineOutcome::Unchanged,

@@ -25,6 +25,8 @@ pub(super) struct Tally {
     rejected: usize,
     /// Number of items that were skipped because their source has not published them.
     unpublished: usize,
+    /// Number of items that were skipped because their alerts had ended or were erased.
+    skipped: usize,
     /// Number of items whose local edits took precedence over the source, including items rejected with a conflict.
     kept: usize,
     /// Distinct hints for the reported problems.
@@ -46,6 +48,7 @@ impl Tally {
             unchanged: 0,
             rejected: 0,
             unpublished: 0,
+            skipped: 0,
             kept: 0,
             remedies: BTreeSet::new(),
             problems: Vec::new(),
@@ -59,6 +62,11 @@ impl Tally {
         match outcome {
             LineOutcome::Created => self.new += 1,
             LineOutcome::Unchanged => self.unchanged += 1,
+            LineOutcome::Skipped => {
+                self.skipped += 1;
+                let remedy = "to publish an ended item again, use `vatra alert publish --republish --external-id ID`";
+                self.remedies.insert(remedy.to_owned());
+            }
             LineOutcome::Updated { kept } => {
                 self.updated += 1;
                 if !kept.is_empty() {
@@ -112,14 +120,15 @@ impl Tally {
     }
 
     pub(super) fn imported(&self) -> usize {
-        self.new + self.updated + self.withdrawn + self.unchanged
+        self.new + self.updated + self.withdrawn + self.unchanged + self.skipped
     }
 
     pub(super) fn as_json(&self, dry_run: bool) -> Value {
         json!({
             "new": self.new, "updated": self.updated, "withdrawn": self.withdrawn, "unchanged": self.unchanged,
             "refused": self.rejected, "kept": self.kept, "left": self.delisted.iter().take(LISTED_MAX).collect::<Vec<_>>(),
-            "unpublished": self.unpublished, "left_out": self.unmapped, "problems": self.problems, "dry_run": dry_run,
+            "unpublished": self.unpublished, "skipped": self.skipped,
+            "left_out": self.unmapped, "problems": self.problems, "dry_run": dry_run,
         })
     }
 
@@ -154,7 +163,9 @@ impl Tally {
     pub(super) fn summary(&self, dry_run: bool) -> String {
         let optional =
             |count: usize, outcome: &str| if count > 0 { format!(", {count} {outcome}") } else { String::new() };
-        let omitted = optional(self.unpublished, "skipped as unpublished") + &optional(self.rejected, "rejected");
+        let omitted = optional(self.skipped, "skipped as ended or erased")
+            + &optional(self.unpublished, "skipped as unpublished")
+            + &optional(self.rejected, "rejected");
         if dry_run {
             return format!("{} valid{omitted}; dry run, nothing was sent", self.new);
         }

@@ -1,0 +1,77 @@
+//! Projection of tombstones, and notices for the alerts that they end or stop ending.
+
+use std::collections::BTreeSet;
+
+use vatra_model::change::Tombstone;
+use vatra_model::view::View;
+use vatra_model::{NodeKey, Position, RecordId, WallMs};
+use vatra_record::Record;
+use vatra_replica::Batch;
+
+use super::round::Round;
+use super::{ProjectedChunk, Projector};
+use crate::Result;
+use crate::follow_up::FollowUp;
+use crate::views::tombstones::{apply, defeating, is_active_import};
+use crate::views::{DecodedEntry, has_position};
+
+impl Round<'_> {
+    /// Indexes the tombstone that is change `index` of `entry`.
+    pub(super) fn add_tombstone(&mut self, entry: &DecodedEntry, index: u16, tombstone: Tombstone) {
+        let record = tombstone.record;
+        self.out.commit.index.push((self.views.add_tombstone(record, entry, index), Some(Vec::new())));
+        self.tombstones.entry((record, entry.origin.member)).or_default().push(tombstone);
+        self.review_tombstones(record);
+    }
+
+    /// Schedules a comparison of the view of `record` with its latest event, because its tombstones have changed.
+    pub(super) fn review_tombstones(&mut self, record: RecordId) {
+        if self.records.contains_key(&record) || !matches!(has_position(&self.snapshot, record), Ok(false)) {
+            self.out.commit.index.push((FollowUp::Tombstone { record }.key(), Some(Vec::new())));
+        }
+    }
+
+    /// Returns `view` as ended by a tombstone, or `None` if none applies. See [`defeating`] for `record`.
+    pub(super) fn with_tombstone(&mut self, view: &View, record: Option<&Record>) -> Option<View> {
+        if !is_active_import(view) {
+            return None;
+        }
+        let stored = self.views.tombstones(&self.snapshot, view.id(), view.owner());
+        let new = self.tombstones.get(&(view.id(), view.owner())).into_iter().flatten();
+        let all = stored.iter().flatten().map(|(tombstone, _)| tombstone).chain(new);
+        let ended = defeating(all, record).map(|tombstone| {
+            let mut view = view.clone();
+            apply(&mut view, tombstone);
+            view
+        });
+        // The follow-up erases the record again if necessary, and corrects the event if the lookup failed.
+        if ended.is_some() || stored.is_err() {
+            self.out.commit.index.push((FollowUp::Tombstone { record: view.id() }.key(), Some(Vec::new())));
+        }
+        ended
+    }
+}
+
+impl Projector {
+    /// Projects a notice for `record` if a tombstone has changed its status since its latest event, in the same way as
+    /// [`Projector::project`] projects a batch.
+    ///
+    /// # Errors
+    /// Fails if the store or the record cannot be read.
+    pub fn project_tombstone_notice(
+        &self,
+        record: RecordId,
+        me: NodeKey,
+        next: Position,
+        now: WallMs,
+    ) -> Result<Option<ProjectedChunk>> {
+        let (snapshot, batch, skipped) = (self.views.reader.snapshot()?, Batch::default(), BTreeSet::new());
+        let created = snapshot.id(record)?.map(|id| snapshot.stream_row(id.created)).transpose()?.flatten();
+        let Some(created) = created.map(|row| self.views.origins.unmasked(row)) else { return Ok(None) };
+        let mut round = Round::new(self.views.clone(), snapshot, &batch, 0, me, next, &self.state, &skipped);
+        (round.now, round.watermark) = (now, self.expiry.watermark);
+        round.ledger = self.views.origins.erasure_ledger();
+        self.emit_departure_notice(&mut round, &created)?;
+        (!round.out.commit.stream.is_empty()).then(|| self.finish(round)).transpose()
+    }
+}

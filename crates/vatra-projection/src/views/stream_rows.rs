@@ -1,0 +1,34 @@
+//! The event kinds of stream rows, and the stream positions of a record.
+
+use vatra_model::{Position, RecordId};
+use vatra_store::{PAGE_ROWS_MAX, ReadError, Snapshot, StreamRow};
+use vatra_stream::EventType;
+
+/// Returns the number that represents `event_type` in stream rows.
+pub fn event_kind(event_type: EventType) -> u8 {
+    let index =
+        EventType::ALL.iter().position(|known| *known == event_type).expect("`EventType::ALL` should list every type");
+    u8::try_from(index).expect("event kinds should fit in a byte")
+}
+
+/// Returns the event type for a stream row's `kind`, ignoring the notice flag.
+pub fn event_type(kind: u8) -> Option<EventType> {
+    EventType::ALL.get(usize::from(kind & !StreamRow::NOTICE)).copied()
+}
+
+/// Returns whether `record` has a stream position. It has none before its create arrives or after that is dropped.
+pub fn has_position(snapshot: &Snapshot, record: RecordId) -> Result<bool, ReadError> {
+    Ok(snapshot.id(record)?.is_some_and(|id| id.created > Position(0)))
+}
+
+/// Returns the stream positions of all changes of `record`, oldest first.
+pub fn all_positions(snapshot: &Snapshot, record: RecordId) -> Result<Vec<Position>, ReadError> {
+    let mut all = Vec::new();
+    let mut after = Position(0);
+    loop {
+        let positions = snapshot.history(record, after, PAGE_ROWS_MAX)?;
+        let Some(last) = positions.last() else { return Ok(all) };
+        after = *last;
+        all.extend(positions);
+    }
+}

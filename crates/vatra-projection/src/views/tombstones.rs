@@ -1,0 +1,120 @@
+//! Index of tombstones, and their effect on the views of imported alerts (ADR 0075).
+//!
+//! An index row only locates a tombstone. Its content is read from its entry, so sealing and revocation apply to it.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use vatra_model::change::Tombstone;
+use vatra_model::schema::enums::AlertStatus;
+use vatra_model::view::{EndReason, View};
+use vatra_model::{Change, LogId, MemberCode, RecordId, Seq};
+use vatra_record::Record;
+use vatra_store::{ReadError, Snapshot};
+
+use super::{DecodedEntry, Views};
+use crate::Result;
+
+const PREFIX: &[u8] = b"tombstone/";
+/// Maximum number of tombstones of one record that are read. A member needs at most two for each of its nodes.
+const TOMBSTONES_MAX: usize = 64;
+
+fn prefix(record: RecordId, owner: MemberCode) -> Vec<u8> {
+    [PREFIX, &record.0, &owner.padded()].concat()
+}
+
+fn parse_location(bytes: &[u8]) -> Option<(LogId, Seq, u16)> {
+    let (log, rest) = bytes.split_first_chunk()?;
+    let (seq, index) = rest.split_first_chunk()?;
+    Some((LogId(*log), Seq(u64::from_be_bytes(*seq)), u16::from_be_bytes(index.try_into().ok()?)))
+}
+
+/// Returns whether a tombstone can end `view`.
+pub(crate) fn is_active_import(view: &View) -> bool {
+    view.as_alert().is_some_and(|alert| alert.external_id.is_some() && alert.status == AlertStatus::Active)
+}
+
+/// Returns the tombstone that defeats the imported creates of `record`. An erasure takes precedence over an ending.
+///
+/// `record` is `None` if it is unknown, or if it consists of one new imported create.
+pub fn defeating<'t>(
+    tombstones: impl IntoIterator<Item = &'t Tombstone>,
+    record: Option<&Record>,
+) -> Option<&'t Tombstone> {
+    let is_restored =
+        |tombstone: &Tombstone| tombstone.erased.zip(record).is_some_and(|(create, record)| record.has_change(&create));
+    let effective = tombstones.into_iter().filter(|tombstone| !is_restored(tombstone));
+    effective
+        .max_by_key(|tombstone| (tombstone.erased, tombstone.status))
+        .filter(|_| record.is_none_or(Record::is_automatic))
+}
+
+/// Shows the alert in `view` as ended by `tombstone`. This does not affect the digest.
+pub(crate) fn apply(view: &mut View, tombstone: &Tombstone) {
+    if let View::Alert(alert) = view {
+        (alert.status, alert.end_reason) = (tombstone.status, Some(EndReason::Tombstone));
+    }
+}
+
+impl Views {
+    /// Returns the valid and readable tombstones that `owner` has written for `record`, each with its entry.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read.
+    pub fn tombstones(
+        &self,
+        snapshot: &Snapshot,
+        record: RecordId,
+        owner: MemberCode,
+    ) -> Result<Vec<(Tombstone, Arc<DecodedEntry>)>> {
+        let mut tombstones = Vec::new();
+        if !self.may_have_tombstones.load(Ordering::Acquire) {
+            return Ok(tombstones);
+        }
+        let prefix = prefix(record, owner);
+        let page = snapshot.index_with_prefix(&prefix, None, TOMBSTONES_MAX)?;
+        // Include rows with a checksum mismatch, because the key holds all the data.
+        let corrupt = page.corrupt.iter().map(|corruption| &corruption.key[..]);
+        let keys = page.rows.iter().map(|(key, _)| &key[..]).chain(corrupt);
+        for (log, seq, index) in keys.filter_map(|key| parse_location(key.strip_prefix(&prefix[..])?)) {
+            let entry = match self.entry(snapshot, log, seq) {
+                Ok(entry) if !self.is_past_end(&entry) => entry,
+                Err(error) if error.is_io() => return Err(error),
+                _ => continue,
+            };
+            if let Ok(Change::Tombstone(tombstone)) = entry.change(index) {
+                tombstones.push((tombstone, entry));
+            }
+        }
+        Ok(tombstones)
+    }
+
+    /// Returns `view`, which was built from the stored changes of a record, ended by its tombstone if one applies.
+    ///
+    /// # Errors
+    /// Fails if the store or the record cannot be read.
+    pub fn with_tombstone(&self, snapshot: &Snapshot, mut view: View) -> Result<View> {
+        let tombstones =
+            if is_active_import(&view) { self.tombstones(snapshot, view.id(), view.owner())? } else { Vec::new() };
+        if !tombstones.is_empty() {
+            let record = self.record(snapshot, view.id())?;
+            let tombstones = tombstones.iter().map(|(tombstone, _)| tombstone);
+            defeating(tombstones, record.as_ref()).into_iter().for_each(|tombstone| apply(&mut view, tombstone));
+        }
+        Ok(view)
+    }
+
+    /// Returns the key of the index row for the tombstone of `record` that is change `index` of `entry`.
+    pub(crate) fn add_tombstone(&self, record: RecordId, entry: &DecodedEntry, index: u16) -> Vec<u8> {
+        self.may_have_tombstones.store(true, Ordering::Release);
+        let location = [&entry.stored.0[..], &entry.entry.header.seq.0.to_be_bytes(), &index.to_be_bytes()].concat();
+        [prefix(record, entry.origin.member), location].concat()
+    }
+
+    /// Saves the lookups of tombstones until the first one is stored.
+    pub(crate) fn check_for_tombstones(&self, snapshot: &Snapshot) -> Result<(), ReadError> {
+        let page = snapshot.index_with_prefix(PREFIX, None, 1)?;
+        self.may_have_tombstones.store(!(page.rows.is_empty() && page.corrupt.is_empty()), Ordering::Release);
+        Ok(())
+    }
+}
