@@ -8,6 +8,9 @@ use ureq::http::Method;
 
 const SECONDS_MAX: u64 = 40;
 
+/// The requests that one node receives during a partition.
+type Edits<'a, T> = &'a dyn Fn(&Client) -> anyhow::Result<T>;
+
 fn draft(fields: &Value) -> Value {
     let mut draft =
         json!({"kind": "threat", "title": "Feed", "severity": "severe", "sectors": ["energy"], "tlp": "green"});
@@ -26,7 +29,7 @@ fn import(client: &Client, item: &str, fields: &Value) -> anyhow::Result<String>
 }
 
 /// Runs the edits of each node while the other is stopped, then waits until both have converged.
-fn partitioned<T>(lab: &mut Lab, edits: [&dyn Fn(&Client) -> anyhow::Result<T>; 2]) -> anyhow::Result<T> {
+fn partitioned<T>(lab: &mut Lab, edits: [Edits<'_, T>; 2]) -> anyhow::Result<T> {
     lab.node_mut(1).stop()?;
     let result = edits[0](lab.client(0))?;
     lab.node_mut(0).stop()?;
