@@ -75,7 +75,7 @@ impl Replica {
                 }
                 Err(rejection) => {
                     // The peer did deliver the entry, so the request must not be repeated from the same point.
-                    if matches!(rejection, Reject::Quota(_)) && is_requested(&entry) {
+                    if matches!(rejection, Reject::Quota(_)) && is_requested(entry) {
                         counted += 1;
                         next = next.max(header.seq.0.saturating_add(1));
                     }

@@ -217,6 +217,14 @@ impl ErasureLedger {
         fits(&self.of(member).statements, signer, false, (changes, 0), 3)
     }
 
+    /// Returns the number of erased changes that count against a node's limit, and the number that
+    /// [`ErasureLedger::may_erase`] allows.
+    #[must_use]
+    pub fn erased_usage(&self, member: MemberCode, signer: NodeKey) -> (usize, usize) {
+        let counted = self.of(member).statements.values().filter(|held| !held.is_inactive && held.signer == signer);
+        (counted.map(|held| weight(&held.statement).0).sum(), ERASED_MAX / 4 * 3)
+    }
+
     /// Adds the valid statements in an entry that the given writer signed. A sealed entry has none.
     ///
     /// Returns whether the ledger changed, and the reason for each new statement that has no effect.

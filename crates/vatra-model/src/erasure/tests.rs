@@ -34,6 +34,7 @@ fn charter(epochs: u64) -> Charter {
             cuts: vec![],
             groups: BTreeMap::new(),
             retention: (epoch == 2).then_some(Retention { seconds: 60, waived: vec![] }),
+            quota: Default::default(),
             grace_seconds: (epoch == 3).then_some(5),
         };
         let mut signed = SignedEpoch::draft(epoch).expect("valid epoch");

@@ -2,7 +2,7 @@
 
 use vatra_api::IssueSeverity;
 use vatra_model::charter::{CHARTER_BYTES_MAX, CHARTER_EPOCHS_MAX, Charter, GROUPS_MAX, OWN_REVOCATIONS_MAX};
-use vatra_model::erasure::{ERASED_MAX, RANGES_MAX};
+use vatra_model::erasure::RANGES_MAX;
 use vatra_model::limits::MEMBERS_MAX;
 use vatra_projection::lineage::Lineage;
 use vatra_projection::views::Views;
@@ -28,6 +28,7 @@ impl LimitUsage {
         let lineage = views.reader.snapshot().map(|snapshot| Lineage::load(views, &snapshot, None));
         let cursor_logs = lineage.map_or(0, |lineage| lineage.required_items(&heights));
         let (epoch, ledger) = (charter.current(), views.origins.erasure_ledger());
+        let (erased, erased_max) = ledger.erased_usage(replica.member, replica.node);
         let dropped = ledger.for_member(replica.member);
         let own_revocations = charter.own_revocations_for_epoch();
         let own_revocations = own_revocations.iter().filter(|revocation| revocation.only_of == Some(replica.member));
@@ -44,11 +45,12 @@ impl LimitUsage {
                 OWN_REVOCATIONS_MAX,
                 "draft an epoch with `vatra charter new`, which includes them",
             ),
-            ("erased changes of this member", dropped.erased.len(), ERASED_MAX, retention),
+            ("changes erased with this node's key", erased, erased_max, retention),
             (
                 "pruned ranges of this member",
                 dropped.pruned.ranges().len(),
-                RANGES_MAX,
+                // Beyond this, pruning only extends existing ranges.
+                RANGES_MAX / 4,
                 "end old alerts that are still active",
             ),
             ("logs in a bundle receipt", replica.logs.len(), vatra_bundle::RECEIPT_LOGS_MAX, retention),

@@ -225,7 +225,10 @@ impl Replica {
 
     /// Requests again what was rejected from the members that may have room now.
     fn resume_blocked(&mut self, has_room: impl Fn(MemberCode) -> bool) {
-        if self.logs.usage.blocked.extract_if(.., |(member, _)| has_room(*member)).count() > 0 {
+        let blocked = &mut self.logs.usage.blocked;
+        let before = blocked.len();
+        blocked.retain(|(member, _)| !has_room(*member));
+        if blocked.len() < before {
             self.fetch.clear_responses();
             self.fetch.invalidate_plan();
             self.forks.strays.reset_backoff();
