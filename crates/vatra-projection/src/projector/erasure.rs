@@ -203,6 +203,9 @@ impl Projector {
     fn delete_log(&self, round: &mut Round<'_>, log: LogId) -> Result<bool> {
         let page = round.snapshot.entries(log, Seq(0), Seq(u64::MAX), PageLimits::rows(STEP_ITEMS_MAX))?;
         for row in &page.rows {
+            if round.out.commit.deleted.entries.contains(&(log, row.seq)) {
+                continue;
+            }
             if let Ok(entry) = self.views.entry(&round.snapshot, log, row.seq) {
                 self.delete_sealing_rows(round, &entry);
             }
