@@ -3,11 +3,11 @@
 use chaos_tests::sim::{Federation, Setup, World};
 use serde_json::{Value, json};
 use vatra_model::change::Source;
-use vatra_model::charter::Retention;
+use vatra_model::charter::{Quota, Retention};
 use vatra_model::draft::AlertPatch;
 use vatra_model::schema::enums::AlertStatus;
-use vatra_model::view::AlertView;
-use vatra_model::{Audience, Position, RecordId};
+use vatra_model::view::{AlertView, Summary};
+use vatra_model::{Audience, Op, Position, RecordId};
 use vatra_node::core::ReaddressParams;
 use vatra_node::core::local::{LocalError, LocalOp};
 use vatra_projection::listing::Listing;
@@ -173,6 +173,16 @@ fn events_and_listed(world: &World, node: usize, record: RecordId) -> (Vec<Event
     (events.iter().filter(|event| event.record == record).map(|event| event.event_type).collect(), listed)
 }
 
+/// Enables pruning, and lets two grace periods pass.
+fn prune_and_delete(world: &mut World) {
+    enable_pruning(world);
+    world.run_for(2 * RETENTION_MS);
+    for _ in 0..2 {
+        world.skip(8 * 86_400_000);
+        world.run_for(2 * RETENTION_MS);
+    }
+}
+
 /// Imports three items at the owner while its second node is cut off, ends or erases them, and waits until they and the
 /// erasure have been pruned.
 fn world_with_tombstones(seed: u64) -> (World, [RecordId; 3]) {
@@ -182,12 +192,7 @@ fn world_with_tombstones(seed: u64) -> (World, [RecordId; 3]) {
     end(&mut world, OWNER, records[0], AlertStatus::Cancelled);
     end(&mut world, OWNER, records[1], AlertStatus::Resolved);
     world.erase(OWNER, records[2]);
-    enable_pruning(&mut world);
-    world.run_for(2 * RETENTION_MS);
-    for _ in 0..2 {
-        world.skip(8 * 86_400_000);
-        world.run_for(2 * RETENTION_MS);
-    }
+    prune_and_delete(&mut world);
     assert_eq!(records.map(|record| state(&world, READER, record)), [None; 3]);
     (world, records)
 }
@@ -260,4 +265,59 @@ fn revoking_the_signer_of_a_tombstone_reactivates_the_import() {
     world.run_for(2_000);
     assert_eq!(events_and_listed(&world, READER, record).1, Some(AlertStatus::Active));
     assert_eq!(state(&world, READER, record), Some((AlertStatus::Active, false)));
+}
+
+#[test]
+fn undone_erasure_leaves_an_ordinary_import() {
+    let mut world = world(8, 1);
+    let record = import(&mut world, OWNER, 0).expect("the item is new");
+    world.converge(10_000);
+    world.make_hostile(SIBLING, &[]);
+    world.erase(SIBLING, record);
+    world.run_for(2_000);
+    assert_eq!(import(&mut world, OWNER, 0), Err(LocalError::Erased(record)));
+
+    // The cut keeps the entry with the tombstone, but not the erasure.
+    world.revoke_key(SIBLING, OWNER);
+    world.run_for(5_000);
+    assert_eq!(state(&world, READER, record), Some((AlertStatus::Active, false)));
+    assert_eq!(events_and_listed(&world, READER, record).1, Some(AlertStatus::Active));
+    let snapshot = world.core(READER).views().reader.snapshot().expect("the store is readable");
+    let rows = snapshot.stream_after(Position(0), 1_000).expect("the store is readable").rows;
+    let mut summaries = rows.iter().filter_map(|row| Summary::from_bytes(&row.summary));
+    assert!(summaries.all(|summary| summary.status == AlertStatus::Active), "no event shows it as ended");
+    drop(snapshot);
+    assert_eq!(import(&mut world, OWNER, 0), Ok(record));
+
+    end(&mut world, OWNER, record, AlertStatus::Resolved);
+    prune_and_delete(&mut world);
+    assert_eq!(import(&mut world, OWNER, 0), Err(LocalError::Tombstoned(AlertStatus::Resolved)));
+}
+
+#[test]
+fn imports_are_pruned_when_the_quota_admits_no_more_endings() {
+    let mut world = world(9, 0);
+    let bytes = Quota::BYTES_MIN;
+    world.amend_charter(OWNER, |epoch| epoch.quota = Quota { member_bytes: bytes, node_bytes: bytes });
+    world.run_for(2_000);
+    let text = "x".repeat(15_000);
+    let mut records = Vec::new();
+    for item in 0..100 {
+        let LocalOp::Upsert { mut create, parts, class, .. } = world.import_op(OWNER, item, 1) else { unreachable!() };
+        create.ops.push(Op::Set { field: "body".to_owned(), value: vatra_model::Value::Text(text.clone()) });
+        records.extend(world.call(OWNER, vec![LocalOp::Create { create, parts, class }]).remove(0).map(|at| at.record));
+    }
+    let ended = records.iter().take_while(|record| {
+        let mut patch =
+            AlertPatch::from_json(json!({"instruction": text}).to_string().as_bytes()).expect("a valid patch");
+        patch.status = AlertPatch::status(AlertStatus::Resolved).status;
+        world.call(OWNER, vec![LocalOp::PatchAlert { record: **record, patch: Box::new(patch) }])[0].is_ok()
+    });
+    assert!((2..records.len()).contains(&ended.count()), "the endings use up their reserve");
+    assert!(matches!(import(&mut world, OWNER, 100), Err(LocalError::QuotaExceeded(_))));
+
+    prune_and_delete(&mut world);
+    assert_eq!(state(&world, READER, records[0]), None);
+    assert_eq!(import(&mut world, OWNER, 0), Err(LocalError::Tombstoned(AlertStatus::Resolved)));
+    world.converge(10_000);
 }

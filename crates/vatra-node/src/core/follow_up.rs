@@ -3,11 +3,12 @@
 //! The node scans the follow-up index at startup and whenever a commit may have made one of its rows due. What is due is
 //! derived from the records alone, so a scan can be repeated, and several nodes of a member can act independently.
 
+use vatra_model::charter::QuotaTier;
 use vatra_model::schema::enums::AlertStatus;
 use vatra_model::{Change, Class, MonoMs};
 use vatra_projection::follow_up::{self, FollowUp};
 use vatra_projection::projector::ProjectedChunk;
-use vatra_replica::{Input, Now};
+use vatra_replica::{Input, Now, publication_bytes};
 use vatra_store::Commit;
 
 use super::NodeCore;
@@ -118,6 +119,8 @@ impl NodeCore {
     }
 
     /// Returns the input that publishes the node's own `changes`, or `None` if there are none.
+    ///
+    /// They may use as much of the quota as other nodes accept, because pruning needs tombstones to release any of it.
     pub(super) fn publication(
         &mut self,
         now: Now,
@@ -127,7 +130,13 @@ impl NodeCore {
         let Some(first) = changes.first() else { return Ok(None) };
         let readers = self.readers_of(first)?;
         let changes = changes.into_iter().map(|change| self.encode_with_time(now, change, None));
-        let changes = changes.collect::<Result<_, _>>()?;
+        let changes = changes.collect::<Result<Vec<_>, _>>()?;
+        let queued = self.queued_inputs.iter().map(|input| match input {
+            Input::Publish { readers, changes, .. } => publication_bytes(changes, readers.is_some()),
+            _ => 0,
+        });
+        let bytes = queued.sum::<u64>() + publication_bytes(&changes, readers.is_some());
+        self.replica.check_local_quota(QuotaTier::Receive, bytes).map_err(LocalError::QuotaExceeded)?;
         // Token 0 never matches a client's publication, because those start at 1.
         Ok(Some(Input::Publish { token: 0, readers, class, changes }))
     }

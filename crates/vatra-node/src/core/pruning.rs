@@ -130,10 +130,9 @@ impl NodeCore {
             match since.last.filter(|_| since.has_more) {
                 Some(last) => scan.verified_to = last,
                 None => {
-                    if !scan.tombstones.is_empty() {
+                    if self.queue_tombstones(now, std::mem::take(&mut scan.tombstones).into_values()) {
                         self.backlog.pruning.due = now.mono.plus(interval.min(FIRST_SCAN_DELAY_MS));
                     }
-                    self.queue_tombstones(now, std::mem::take(&mut scan.tombstones).into_values());
                     self.finish_scan(&snapshot, scan);
                     return Ok(());
                 }
@@ -351,7 +350,9 @@ impl PruneScan {
                     return Ok(Vec::new());
                 }
                 if let Some(tombstone) = super::tombstones::for_pruning(&alert) {
-                    let stored = views.tombstones(snapshot, record, self.member)?;
+                    let mut stored = views.tombstones(snapshot, record, self.member)?;
+                    // An alert that a writer has ended needs its own tombstone, even if it was erased and restored.
+                    stored.retain(|(stored, _)| stored.erased.is_none() || alert.end_reason.is_some());
                     if !stored.iter().any(|(_, entry)| self.is_replicated(entry)) {
                         if stored.is_empty() && self.tombstones.len() < SCAN_TOMBSTONES_MAX {
                             self.tombstones.insert(record, tombstone);

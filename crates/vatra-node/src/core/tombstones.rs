@@ -16,8 +16,8 @@ use super::calls::Outcome;
 use super::follow_up::Progress;
 use super::local::LocalError;
 
-/// Number of tombstones in one publication.
-const PUBLICATION_CHANGES: usize = 256;
+/// Number of tombstones in one publication. It fits the reserve that local writes leave of the smallest quota.
+const PUBLICATION_CHANGES: usize = 32;
 
 fn unreadable(error: ProjectionError) -> LocalError {
     LocalError::Unreadable(format!("{error:#}"))
@@ -104,17 +104,22 @@ impl NodeCore {
         })
     }
 
-    /// Queues tombstones for signing. Those that are not stored are found again by the next scan for pruning.
-    pub(super) fn queue_tombstones(&mut self, now: Now, tombstones: impl IntoIterator<Item = Tombstone>) {
+    /// Queues tombstones for signing, and returns whether it queued any. The next scan for pruning finds the others again.
+    pub(super) fn queue_tombstones(&mut self, now: Now, tombstones: impl IntoIterator<Item = Tombstone>) -> bool {
         let mut by_audience = BTreeMap::<_, Vec<Change>>::new();
         for tombstone in tombstones {
             by_audience.entry(tombstone.audience.clone()).or_default().push(Change::Tombstone(tombstone));
         }
-        for changes in by_audience.values().flat_map(|changes| changes.chunks(PUBLICATION_CHANGES)) {
-            if let Err(error) = self.queue_changes(now, Class::Bulk, changes.to_vec()) {
-                tracing::warn!(records = changes.len(), %error, "failed to write tombstones; the alerts are not pruned");
+        let mut has_queued = false;
+        for changes in by_audience.values() {
+            let queued = changes.chunks(PUBLICATION_CHANGES).try_for_each(|changes| {
+                self.queue_changes(now, Class::Bulk, changes.to_vec()).map(|()| has_queued = true)
+            });
+            if let Err(error) = queued {
+                tracing::warn!(%error, "failed to write tombstones; their alerts are not pruned yet");
             }
         }
+        has_queued
     }
 
     /// Tells subscribers if a tombstone has changed the status of `record`, and erases it again if it was erased before.

@@ -242,7 +242,11 @@ impl Projector {
                 if work.records.len() >= STEP_ITEMS_MAX {
                     return Ok(false);
                 }
-                if let Some(record) = decoded.change(index).ok().and_then(|change| record_of(&change, &decoded)) {
+                let hidden = decoded.change(index).ok();
+                if let Some(Change::Tombstone(tombstone)) = &hidden {
+                    work.round.review_tombstones(tombstone.record);
+                }
+                if let Some(record) = hidden.and_then(|change| record_of(&change, &decoded)) {
                     self.drop_from(work, record)?;
                 }
                 let is_due = deleted.contains(&change);
@@ -326,9 +330,9 @@ impl Projector {
         let (digest_item, before) = if id.flags[0] & FLAG_EDITED == 0 {
             self.views.view(snapshot, record).map(|view| (view.as_ref().map(View::digest_item), view))?
         } else {
-            self.views
-                .load_edited(snapshot, record)
-                .map(|(digest_item, loaded)| (digest_item, digest_item.and_then(|_| loaded.view())))?
+            let (digest_item, loaded) = self.views.load_edited(snapshot, record)?;
+            let view = digest_item.and_then(|_| loaded.view());
+            (digest_item, view.map(|view| self.views.with_tombstone(snapshot, view)).transpose()?)
         };
         let valid = rows.iter().filter(|(_, entry, _)| !self.views.is_past_end(entry));
         let valid = valid.filter_map(|(row, entry, change)| Some(entry.authored(row.change_index, change.as_ref()?)));

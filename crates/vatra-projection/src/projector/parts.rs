@@ -8,6 +8,7 @@ use std::sync::Arc;
 use vatra_model::part::PartName;
 use vatra_model::view::View;
 use vatra_model::{Change, Position, RecordId, RecordKind};
+use vatra_record::Record;
 use vatra_store::StreamRow;
 use vatra_stream::EventType;
 
@@ -85,10 +86,14 @@ impl Projector {
     }
 
     fn recounted_view(&self, round: &Round<'_>, alert: RecordId) -> Result<Option<View>> {
-        let with_charter = |view: View| round.with_charter(&view).unwrap_or(view);
+        let shown = |loaded: &Record| -> Result<Option<View>> {
+            let Some(view) = loaded.view() else { return Ok(None) };
+            let view = round.ended_by_tombstone(&view, Some(loaded))?.unwrap_or(view);
+            Ok(Some(round.with_charter(&view).unwrap_or(view)))
+        };
         let read = |record| match round.records.get(&record) {
-            Some(RecordState { record: Some(loaded), .. }) => Ok(loaded.view().map(with_charter)),
-            Some(state) => Ok(round.materialize(&self.views, state.fresh, record)?.view().map(with_charter)),
+            Some(RecordState { record: Some(loaded), .. }) => shown(loaded),
+            Some(state) => shown(&round.materialize(&self.views, state.fresh, record)?),
             None => self.views.view(&round.snapshot, record),
         };
         let Some(mut view) = read(alert)? else { return Ok(None) };

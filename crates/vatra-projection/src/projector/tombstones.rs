@@ -32,23 +32,29 @@ impl Round<'_> {
     }
 
     /// Returns `view` as ended by a tombstone, or `None` if none applies. See [`defeating`] for `record`.
-    pub(super) fn with_tombstone(&mut self, view: &View, record: Option<&Record>) -> Option<View> {
-        if !is_active_import(view) {
-            return None;
-        }
-        let stored = self.views.tombstones(&self.snapshot, view.id(), view.owner());
-        let new = self.tombstones.get(&(view.id(), view.owner())).into_iter().flatten();
-        let all = stored.iter().flatten().map(|(tombstone, _)| tombstone).chain(new);
-        let ended = defeating(all, record).map(|tombstone| {
+    pub(super) fn ended_by_tombstone(&self, view: &View, record: Option<&Record>) -> Result<Option<View>> {
+        let Some(alert) = view.as_alert().filter(|_| is_active_import(view)) else { return Ok(None) };
+        let stored = self.views.tombstones(&self.snapshot, alert.id, alert.owner)?;
+        let new = self.tombstones.get(&(alert.id, alert.owner)).into_iter().flatten();
+        let all = stored.iter().map(|(tombstone, _)| tombstone).chain(new);
+        // The create of a new record may be the one whose erasure has been undone.
+        let all = all.filter(|tombstone| tombstone.erased.is_none_or(|create| !alert.version.contains(&create)));
+        Ok(defeating(all, record).map(|tombstone| {
             let mut view = view.clone();
             apply(&mut view, tombstone);
             view
-        });
-        // The follow-up erases the record again if necessary, and corrects the event if the lookup failed.
-        if ended.is_some() || stored.is_err() {
+        }))
+    }
+
+    /// Like [`Round::ended_by_tombstone`], but schedules a follow-up unless the view stays as it is.
+    ///
+    /// The follow-up erases the record again if necessary, and corrects the event if the lookup failed.
+    pub(super) fn with_tombstone(&mut self, view: &View, record: Option<&Record>) -> Option<View> {
+        let ended = self.ended_by_tombstone(view, record);
+        if !matches!(ended, Ok(None)) {
             self.out.commit.index.push((FollowUp::Tombstone { record: view.id() }.key(), Some(Vec::new())));
         }
-        ended
+        ended.ok().flatten()
     }
 }
 

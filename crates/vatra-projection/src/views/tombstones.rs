@@ -82,9 +82,17 @@ impl Views {
                 Err(error) if error.is_io() => return Err(error),
                 _ => continue,
             };
-            if let Ok(Change::Tombstone(tombstone)) = entry.change(index) {
+            // A statement that hides a tombstone takes effect at once, and not when this node deletes the bytes.
+            if let Ok(Change::Tombstone(tombstone)) = entry.change(index)
+                && !self.origins.erasure_ledger().for_member(owner).contains(&entry.change_ref(index))
+            {
                 tombstones.push((tombstone, entry));
             }
+        }
+        // A cut can undo an erasure and keep its tombstone, which must not apply again when the alert is pruned.
+        if tombstones.iter().any(|(tombstone, _)| tombstone.erased.is_none()) {
+            let is_cut = |entry: &DecodedEntry| self.origins.end_of(&entry.entry.header.log).is_some();
+            tombstones.retain(|(tombstone, entry)| tombstone.erased.is_none() || !is_cut(entry));
         }
         Ok(tombstones)
     }
