@@ -93,7 +93,9 @@ impl Replica {
     #[must_use]
     pub fn unserved_gaps(&self) -> Pruned {
         let mut gaps = Pruned::default();
-        for (log, state) in self.logs.iter().filter(|(_, state)| state.member() == self.identity.member()) {
+        let own = self.logs.iter().filter(|(_, state)| state.member() == self.identity.member());
+        // Entries that this node refuses because of the quota are not lost.
+        for (log, state) in own.filter(|(log, _)| !self.logs.is_blocked(log)) {
             let claimed = self.peers.highest_in_frontiers(log).min(state.end());
             state.gaps(0, claimed).take(GAPS_MAX).for_each(|(from, to)| gaps.insert_entries(*log, from, to));
         }
