@@ -95,7 +95,7 @@ impl Driver {
     }
 
     fn audit_statements(&self, batch: &Batch) {
-        for entry in batch.entries.iter().filter(|_| batch.removals.is_some()) {
+        for entry in batch.entries.iter().filter(|entry| batch.removals.is_some() && entry.header().key.is_none()) {
             let Some(origin) = self.shared.views.origins.get(&entry.header().log) else { continue };
             for statement in entry.entry().changes.iter().filter_map(|slot| Statement::decode(slot.bytes()?)) {
                 let (action, subjects) = match statement {
