@@ -14,8 +14,8 @@ use vatra_replica::Input;
 
 use crate::sealing::{core, create, forged_key, line, publish, restart_with, sealed_records, settle, signed};
 
-/// Number of members. The subsets of all but the first two give 64 audiences.
-const MEMBERS: usize = 8;
+/// Number of members. The subsets of all but the first two give 512 audiences.
+const MEMBERS: usize = 11;
 
 /// Returns a world in which only the first `nodes` members run a node.
 fn with_absent_members(seed: u64, nodes: usize) -> World {
@@ -39,21 +39,22 @@ fn publish_to(world: &mut World, subset: u64, number: u64, class: Class) -> vatr
 
 #[test]
 fn many_audiences_share_one_log_and_cost_no_more_gossip_than_one() {
-    let [one, many] = [1, 64].map(|audiences| {
+    let [one, many] = [1, 500].map(|audiences| {
         let mut world = with_absent_members(1, 3);
         let before = world.tally.control_bytes;
-        for number in 0..128 {
+        for number in 0..500 {
             publish_to(&mut world, number % audiences, number, Class::Routine);
-            world.run_for(500);
+            world.run_for(120);
         }
         let gossip = world.tally.control_bytes - before;
         settle(&mut world);
-        assert_eq!(sealed_records(&world, 1).len(), 128);
+        assert_eq!(sealed_records(&world, 1).len(), 500);
         let heights = Vec::from_iter(core(&world, 2).replica().frontier().0.values().map(|head| head.height));
-        assert_eq!(heights, [1 + audiences + 128], "one log with one announcement per audience");
+        assert_eq!(heights, [1 + audiences + 500], "one log with one announcement per audience");
         gossip
     });
-    assert!(many * 10 <= one * 12, "{many} bytes of gossip for 64 audiences, {one} for one");
+    println!("{many} bytes of gossip for 500 audiences, {one} for one");
+    assert!(many * 10 <= one * 12, "{many} bytes of gossip for 500 audiences, {one} for one");
 }
 
 #[test]
