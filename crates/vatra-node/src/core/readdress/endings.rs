@@ -1,7 +1,7 @@
 //! Forwarding of an ending to a copy that was readdressed concurrently.
 //!
 //! Only the owner can read both alerts, so one of its nodes repeats the ending in the copy. It carries over nothing but
-//! the status and its time: the reason and the author were meant for the previous audience (ADR 0075).
+//! the status: the reason and the author were meant for the previous audience (ADR 0075).
 
 use std::sync::Arc;
 
@@ -95,11 +95,8 @@ impl NodeCore {
         }
         let creates = of_copy.iter().filter(|stored| matches!(stored.change, Change::Create(_)));
         let unedited = Record::from_changes(copy.id, creates.map(ValidChange::authored));
-        let (Some(View::Alert(view)), Some(ending)) =
-            (unedited.view(), of_original.iter().find(|change| change.sets(&original, status)))
-        else {
-            return Ok(Progress::Watching);
-        };
+        let has_ending = of_original.iter().any(|change| change.sets(&original, status));
+        let Some(View::Alert(view)) = unedited.view().filter(|_| has_ending) else { return Ok(Progress::Watching) };
 
         // The ending is only a claim if it missed an update, or if its author may not edit the copy.
         let others = of_original.iter().filter(|change| !change.sets(&original, AlertStatus::Superseded));
@@ -115,9 +112,10 @@ impl NodeCore {
                 vec![status_op(AlertStatus::Active)],
             )?));
         }
-        // Every node of the member derives the same timeline entry, so that it appears once.
+        // Every node of the member derives the same timeline entry, so that it appears once. It has the time of the
+        // readdressing, because the original may have several endings, of which each node has seen a different one.
         let note = TimelineEntry {
-            at: ending.change.authored_at(ending.entry.entry.header.hlc),
+            at: view.issued_at,
             author: None,
             text: format!("The version that this alert replaces was {status} while it was being readdressed."),
         };
