@@ -230,6 +230,8 @@ fn tombstone_defeats_import_of_lagging_node_in_either_order() {
     // The reader has the tombstones first and the sibling the imports. Neither of them is the tombstones' signer.
     world.transfer_bundles(SIBLING, READER);
     world.run_for(500);
+    // A real bundle also carries the charter, without which the checkpoints are not valid.
+    world.install_charter(SIBLING);
     world.transfer_bundles(READER, SIBLING);
     world.run_for(500);
     for (record, status) in

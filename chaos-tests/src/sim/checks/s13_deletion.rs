@@ -43,7 +43,7 @@ struct Alert {
     is_import: bool,
     /// Whether the alert expires, or any client has asked to end or erase it.
     may_disappear: bool,
-    /// Whether a person has edited the alert, which may dispute its ending.
+    /// Whether a person has edited or republished the alert, which may dispute or override its ending.
     is_edited: bool,
     /// The acknowledged operations, in order of acknowledgement.
     acknowledged: Vec<(Purpose, EntryKey)>,
@@ -70,6 +70,7 @@ impl Intents {
                     acknowledged: Vec::new(),
                 });
                 alert.may_disappear |= create.ops.iter().any(expires);
+                alert.is_edited |= create.is_republished();
                 return Purpose::Write;
             }
             LocalOp::PatchAlert { record, patch } if matches!(patch.status, Patched::To(status) if status.is_terminal()) => {
