@@ -252,7 +252,6 @@ pub fn scenario(seed: u64) -> Scenario {
     }
     if let Some(swarm) = generated.swarm.as_mut().filter(|_| rng.permille(OPERATIONS_PERMILLE)) {
         swarm.kinds.extend(OPERATIONS.into_iter().chain([SwarmKind::Retention]).filter(|_| rng.permille(600)));
-        swarm.kinds.retain(|kind| *kind != SwarmKind::Import);
         // At least two members must remain, even after a revocation.
         let ends_membership = rng.pick(&[SwarmKind::ReplaceRoot, SwarmKind::Leave]).copied();
         swarm.kinds.extend(ends_membership.filter(|_| revokes && count >= 4 && rng.permille(600)));

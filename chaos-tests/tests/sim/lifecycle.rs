@@ -3,7 +3,10 @@
 use chaos_tests::sim::hostile::Act;
 use chaos_tests::sim::{Federation, Setup, World};
 use vatra_model::charter::Retention;
+use vatra_model::draft::AlertPatch;
+use vatra_model::schema::enums::AlertStatus;
 use vatra_model::{Class, RecordId};
+use vatra_node::core::local::LocalOp;
 
 /// The second node of the first member.
 const SIBLING: usize = 3;
@@ -53,6 +56,11 @@ fn alert_counts(world: &World) -> Vec<u64> {
 fn import(world: &mut World, node: usize, revision: u64) -> Option<RecordId> {
     let op = world.import_op(node, 1, revision);
     world.call(node, vec![op]).remove(0).ok().map(|receipt| receipt.record)
+}
+
+fn cancel(world: &mut World, node: usize, record: RecordId) {
+    let op = LocalOp::PatchAlert { record, patch: Box::new(AlertPatch::status(AlertStatus::Cancelled)) };
+    world.call(node, vec![op]).remove(0).expect("the owner may cancel");
 }
 
 #[test]
@@ -122,4 +130,34 @@ fn rotated_keys_keep_alerts_and_erasures() {
     }
     world.converge(10_000);
     assert_eq!(alert_counts(&world), [15; 3]);
+}
+
+#[test]
+fn import_at_partitioned_node_does_not_revive_alert() {
+    for end in [cancel, World::erase] {
+        let mut world = federation(1);
+        world.isolate(&[SIBLING]);
+        let record = import(&mut world, 0, 1).expect("the item is new");
+        end(&mut world, 0, record);
+        assert_eq!([2, 3].map(|revision| import(&mut world, SIBLING, revision)), [Some(record); 2]);
+        world.heal_all();
+        world.run_for(10_000);
+        world.converge(10_000);
+    }
+}
+
+#[test]
+fn import_after_pruning_does_not_revive_alert() {
+    for end in [cancel, World::erase] {
+        let mut world = federation(1);
+        retain_for_one_day(&mut world);
+        let record = import(&mut world, 0, 1).expect("the item is new");
+        end(&mut world, 0, record);
+        world.run_for(1_000);
+        wait_days(&mut world, 20);
+        assert!(world.view(SIBLING, record).is_none(), "the alert is pruned");
+        import(&mut world, SIBLING, 2);
+        world.run_for(1_000);
+        world.converge(10_000);
+    }
 }
