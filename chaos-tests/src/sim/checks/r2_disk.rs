@@ -83,7 +83,17 @@ pub fn check_accounting(world: &World) -> Vec<String> {
     let cores = intact.filter_map(|(index, node)| Some((index, node.core.as_ref()?)));
     let differs = |(index, core): (usize, &NodeCore)| {
         let counted = BTreeMap::from_iter(core.replica().quota_usage().map(|of| ((of.member, of.node), of.bytes)));
-        let stored = by_origin(core);
+        let mut stored = by_origin(core);
+        // A log is charged from when its descriptor arrives, but has no row while all its entries are pruned or rejected.
+        let (replica, views) = (core.replica(), core.views());
+        let charter = replica.trust().charter();
+        for log in replica.status(world.nodes[index].now(world.now_us())).logs {
+            let checked = replica.descriptor(&log.log).and_then(|known| replica.trust().check_log(known.clone()).ok());
+            let end = checked.and_then(|checked| charter.log_end(checked.writer(), &log.log));
+            if matches!(views.reader.log_row(log.log), Ok(None)) && end.is_none_or(|end| end.height() > 0) {
+                *stored.entry((log.member, log.origin)).or_default() += charter.current().quota.log_bytes();
+            }
+        }
         (counted != stored).then(|| format!("node {index} counts {counted:?}, but stores {stored:?} (R2)"))
     };
     let is_idle = |core: &NodeCore| core.is_caught_up() && core.is_writable() && core.views().reader.snapshot().is_ok();

@@ -33,13 +33,23 @@ pub fn check(world: &World) -> Vec<String> {
         match listed.and_then(|listed| Ok((has_plaintext_on_disk(core.views(), &listed)?, listed))) {
             Err(error) => violations.push(format!("node {index} cannot read its sealed records: {error:#} (S9)")),
             Ok((true, _)) => violations.push(format!("node {index} stores a sealed record in plaintext (S9)")),
-            Ok((_, listed)) if listed != expected(node) => {
+            Ok((_, listed)) if listed != with_derived_endings(core.views(), expected(node)) => {
                 violations.push(format!("the sealed records of node {index} do not match its entries and keys (S9)"));
             }
             Ok(_) => {}
         }
     }
     violations
+}
+
+/// Adds the endings that a node derives from a tombstone or from the charter. S13 and S4 check those.
+fn with_derived_endings(views: &Views, records: BTreeMap<RecordId, View>) -> BTreeMap<RecordId, View> {
+    let snapshot = views.reader.snapshot().expect("the caller has just read the store");
+    let derive = |view: View| {
+        let view = views.with_tombstone(&snapshot, view.clone()).unwrap_or(view);
+        views.with_charter(&snapshot, view)
+    };
+    records.into_iter().map(|(id, view)| (id, derive(view))).collect()
 }
 
 /// Returns whether a node has an index row for a key announcement or a sealed entry.
