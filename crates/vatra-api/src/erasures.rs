@@ -29,8 +29,10 @@ pub(crate) struct EraseBody {
 #[serde(deny_unknown_fields)]
 pub(crate) struct DeleteNowBody {
     /// The value of `deletion.statements` in the erasure.
+    #[schemars(length(min = 1, max = STATEMENT_ITEMS_MAX))]
     statements: Vec<ChangeId>,
     /// Signature of the statements by the member's root key, as 128 hexadecimal characters.
+    #[schemars(regex(pattern = "^[0-9a-fA-F]{128}$"))]
     signature: String,
 }
 
@@ -124,6 +126,7 @@ pub(crate) async fn delete_now<S: Service>(mut call: Call<S>) -> Result<Response
     call.no_parameters()?;
     let id = call.record_id()?;
     let DeleteNowBody { statements, signature } = json::parse(&call.json_body().await?, &[])?;
+    call.service().erasure(id).await?;
     let invalid =
         |field: &str, problem: String| ServiceError::from(DraftError::new(field, problem, "use `vatra erase --now`"));
     if !(1..=STATEMENT_ITEMS_MAX).contains(&statements.len()) {
@@ -131,7 +134,6 @@ pub(crate) async fn delete_now<S: Service>(mut call: Call<S>) -> Result<Response
     }
     let signature = hex::FromHex::from_hex(signature)
         .map_err(|_| invalid("signature", "expected 128 hexadecimal characters".to_owned()))?;
-    call.service().erasure(id).await?;
     call.service().delete_now(&call.caller, id, statements, signature).await?;
     read(call).await
 }
