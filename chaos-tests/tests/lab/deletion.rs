@@ -1,8 +1,13 @@
 //! Two-phase deletion on real nodes: hiding, the grace period, restoration by a revocation, and confirmation.
 
+use std::time::UNIX_EPOCH;
+
 use anyhow::{Result, ensure};
 use chaos_tests::lab::{Event, Lab, LabConfig, Start};
 use serde_json::{Value, json};
+use vatra_model::WallMs;
+use vatra_node::config::NodeConfig;
+use vatra_node::maintenance;
 
 use crate::erasure::{alert, vatra};
 
@@ -62,7 +67,8 @@ fn revocation_restores_erased_records_with_events() -> Result<()> {
 
     // A rebuild neither shows the hidden record nor loses its bytes.
     lab.node_mut(lt).stop()?;
-    vatra(&lab, lt, "fsck --repair")?;
+    let now = WallMs(u64::try_from(UNIX_EPOCH.elapsed()?.as_millis())?);
+    maintenance::repair(&NodeConfig::load(lab.node(lt).dir())?, now, |_, _| ())?;
     lab.start(lt)?;
     ensure!(!lab.client(lt).has_alert(&id)?);
 

@@ -36,7 +36,8 @@ pub use documents::{AppliedRetraction, DocumentRow, RETRACT_PREFIX};
 use items::ItemCache;
 pub use items::{ListItem, ResponseStatus, SourceEntry, received_at, response_statuses};
 pub use source_states::SOURCE_STATES;
-pub use stream_rows::{all_positions, event_kind, event_type, has_position};
+pub(crate) use stream_rows::{ALERT_RESTORED, CONTACT_RESTORED};
+pub use stream_rows::{all_positions, event_kind, event_type, has_position, is_restoration};
 
 /// Capacity of the decoded-entry cache. Adjacent stream rows usually refer to the same entry.
 const ENTRY_CACHE_CAPACITY: usize = 8;

@@ -1,16 +1,17 @@
 //! The event source for subscriptions: recent events come from memory, and older ones from the store.
 
 use std::cmp::Reverse;
+use std::collections::VecDeque;
 use std::sync::{Arc, PoisonError, RwLock};
 
 use tokio::sync::watch;
 use vatra_model::schema::enums::AlertStatus;
 use vatra_model::view::{ItemTag, Summary};
-use vatra_model::{Class, Position, RecordId};
+use vatra_model::{Class, Position, RecordId, WallMs};
 use vatra_projection::listing::{ListRow, Listing};
-use vatra_projection::views::Views;
-use vatra_store::ReadError;
+use vatra_projection::views::{Views, event_type, is_restoration};
 use vatra_store::engine::EngineError;
+use vatra_store::{ReadError, StreamRow};
 use vatra_stream::{CursorPart, EventBatch, EventSource, EventType, KeyTag, NodeChangeCounts, StoreId, StoredEvent};
 
 use crate::core::origin_quarantine::OriginFilter;
@@ -22,30 +23,91 @@ const PAGE_ROWS: usize = 4_096;
 /// some duplicates.
 const RANGES_MAX: usize = 65_536;
 
+/// Time by which another node may retract or restore a record later than this one, although it receives newer entries,
+/// in milliseconds.
+const STATEMENT_LAG_MS_MAX: u64 = 3_600_000;
+
+/// What a stream row means for a subscriber that resumes from another node's cursor.
+#[derive(Clone, Copy)]
+enum RowRole {
+    /// A row whose entry the subscriber has not received.
+    Missed,
+    /// A change that the subscriber has received.
+    Received,
+    /// A notice that a statement has hidden a record.
+    Retraction,
+    /// A notice that a record is restored. The received changes in its commit are repetitions.
+    Restoration,
+    /// Any other notice, such as an expiry.
+    Notice,
+}
+
+impl RowRole {
+    fn of(row: &StreamRow, is_received: bool) -> RowRole {
+        if !is_received {
+            RowRole::Missed
+        } else if !row.is_notice() {
+            RowRole::Received
+        } else if is_restoration(row) {
+            RowRole::Restoration
+        } else if event_type(row.kind).is_some_and(EventType::is_retraction) {
+            RowRole::Retraction
+        } else {
+            RowRole::Notice
+        }
+    }
+}
+
 /// Builder for the stream ranges that a subscriber has missed when it resumes from another node's cursor.
+///
+/// Each node emits notices independently, at its own positions. A notice that precedes a received change here is assumed
+/// to have preceded it on the other node too. For retractions and restorations, it must do so by
+/// [`STATEMENT_LAG_MS_MAX`].
 #[derive(Default)]
 struct MissedRanges {
     ranges: Vec<(Position, Position)>,
-    /// Notices since the last entry that the subscriber has received.
-    notices: Vec<Position>,
+    /// Notices that the subscriber may have missed, other than retractions and restorations.
+    notices: VecDeque<Position>,
+    /// Retractions and restorations that the subscriber may have missed, with their times.
+    statement_notices: VecDeque<(Position, WallMs)>,
+    /// The last received change and its time, until the end of its commit shows that it is not a repetition.
+    last_received: Option<(Position, WallMs)>,
 }
 
 impl MissedRanges {
-    fn add(&mut self, position: Position, is_received: bool, is_notice: bool) {
-        match (is_received, is_notice) {
-            // Each node emits expiry notices independently, at its own positions. A notice that precedes a received
-            // entry here is assumed to have preceded it on the other node too.
-            (true, true) => self.notices.push(position),
-            (true, false) => self.notices.clear(),
-            (false, _) => {
+    fn add(&mut self, position: Position, at: WallMs, role: RowRole) {
+        if self.last_received.is_some_and(|(_, received)| received != at) {
+            self.drop_delivered_notices();
+        }
+        match role {
+            RowRole::Received => self.last_received = Some((position, at)),
+            RowRole::Notice => self.notices.push_back(position),
+            RowRole::Retraction => self.statement_notices.push_back((position, at)),
+            RowRole::Restoration => {
+                self.last_received = None;
+                self.statement_notices.push_back((position, at));
+            }
+            RowRole::Missed => {
                 self.flush_notices();
                 self.push(position);
             }
         }
     }
 
+    fn drop_delivered_notices(&mut self) {
+        let Some((position, at)) = self.last_received.take() else { return };
+        self.notices.retain(|notice| *notice > position);
+        while self.statement_notices.front().is_some_and(|(_, emitted)| emitted.plus(STATEMENT_LAG_MS_MAX) < at) {
+            self.statement_notices.pop_front();
+        }
+    }
+
     fn flush_notices(&mut self) {
-        for position in std::mem::take(&mut self.notices) {
+        self.drop_delivered_notices();
+        let mut notices = Vec::from_iter(self.notices.drain(..));
+        notices.extend(self.statement_notices.drain(..).map(|(position, _)| position));
+        notices.sort_unstable();
+        for position in notices {
             self.push(position);
         }
     }
@@ -202,7 +264,7 @@ impl EventSource for NodeEvents {
                 let has_entry =
                     |part: &&CursorPart| part.heights.get(&row.log).is_some_and(|height| row.seq.0 < *height);
                 let is_received = frontier.iter().filter(has_entry).any(was_readable);
-                missed.add(row.position, is_received, row.is_notice());
+                missed.add(row.position, row.received, RowRole::of(row, is_received));
             }
             let Some(last) = page.last else { break };
             at = last;
@@ -227,16 +289,39 @@ impl EventSource for NodeEvents {
 mod tests {
     use super::*;
 
+    /// Returns the missed ranges of a stream with one letter per row.
+    ///
+    /// `h` is a received change, `l` a missed row, `x` a retraction, `r` a restoration and `n` another notice. A space
+    /// starts a new commit, and `+` one that is two hours later.
+    fn ranges(rows: &str) -> Vec<(u64, u64)> {
+        let (mut missed, mut position, mut at) = (MissedRanges::default(), 0, WallMs(0));
+        for row in rows.chars() {
+            let role = match row {
+                'h' => RowRole::Received,
+                'l' => RowRole::Missed,
+                'x' => RowRole::Retraction,
+                'r' => RowRole::Restoration,
+                'n' => RowRole::Notice,
+                pause => {
+                    at = at.plus(if pause == '+' { 2 * STATEMENT_LAG_MS_MAX } else { 1 });
+                    continue;
+                }
+            };
+            position += 1;
+            missed.add(Position(position), at, role);
+        }
+        missed.into_ranges().into_iter().map(|(first, last)| (first.0, last.0)).collect()
+    }
+
+    #[test]
+    fn missed_ranges_cover_recent_retractions_and_restorations() {
+        assert_eq!(ranges("n x+hrhr hr"), [(1, 2), (4, 4), (6, 6), (8, 8)]);
+        assert_eq!(ranges("n x hr h"), [(2, 2), (4, 4)]);
+        assert_eq!(ranges("n x hr+h"), []);
+    }
+
     #[test]
     fn missed_ranges_cover_missing_entries_and_trailing_notices() {
-        // One letter per row: `h` is a received entry, `l` a missing entry, and `n` a notice for a received entry.
-        let ranges = |rows: &str| {
-            let mut missed = MissedRanges::default();
-            for (position, row) in (1..).zip(rows.chars()) {
-                missed.add(Position(position), row != 'l', row == 'n');
-            }
-            missed.into_ranges().into_iter().map(|(first, last)| (first.0, last.0)).collect::<Vec<_>>()
-        };
         assert_eq!(ranges("hhnhh"), []);
         assert_eq!(ranges("hnhllhn"), [(4, 5), (7, 7)]);
         assert_eq!(ranges("hnlnh"), [(2, 3)]);

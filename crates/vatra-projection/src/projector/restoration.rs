@@ -17,7 +17,7 @@ use super::Projector;
 use super::round::Round;
 use crate::Result;
 use crate::quarantine::Reason;
-use crate::views::{DecodedEntry, event_kind};
+use crate::views::{ALERT_RESTORED, CONTACT_RESTORED, DecodedEntry};
 
 /// Maximum number of entries or empty ranges that one commit restores.
 const ENTRIES_MAX: usize = 64;
@@ -157,9 +157,11 @@ impl Projector {
         for event in latest.into_values() {
             let row = round.out.commit.stream.iter().rfind(|row| row.position == event.position).copied();
             let (Some(row), Some(summary)) = (row, event.summary) else { continue };
-            let is_contact = summary.record_kind == RecordKind::Contact;
-            let event_type = if is_contact { EventType::ContactUpdated } else { EventType::AlertUpdated };
-            let (position, kind) = (round.next, event_kind(event_type) | StreamRow::NOTICE);
+            let (event_type, kind) = match summary.record_kind {
+                RecordKind::Contact => (EventType::ContactUpdated, CONTACT_RESTORED),
+                _ => (EventType::AlertUpdated, ALERT_RESTORED),
+            };
+            let (position, kind) = (round.next, kind | StreamRow::NOTICE);
             round.next.0 += 1;
             round.out.commit.stream.push(StreamRow { position, kind, before: None, ..row });
             round.out.list_updates.push((row.record, position, summary));

@@ -4,6 +4,16 @@ use vatra_model::{Position, RecordId};
 use vatra_store::{PAGE_ROWS_MAX, ReadError, Snapshot, StreamRow};
 use vatra_stream::EventType;
 
+/// Row kind of the notice that an alert is restored. Its event is an update.
+pub(crate) const ALERT_RESTORED: u8 = 12;
+/// Row kind of the notice that a contact is restored. Its event is an update.
+pub(crate) const CONTACT_RESTORED: u8 = 13;
+
+/// Returns whether `row` is the notice that follows the repeated events of a restored record.
+pub fn is_restoration(row: &StreamRow) -> bool {
+    matches!(row.kind & !StreamRow::NOTICE, ALERT_RESTORED | CONTACT_RESTORED)
+}
+
 /// Returns the number that represents `event_type` in stream rows.
 pub fn event_kind(event_type: EventType) -> u8 {
     let index =
@@ -13,7 +23,11 @@ pub fn event_kind(event_type: EventType) -> u8 {
 
 /// Returns the event type for a stream row's `kind`, ignoring the notice flag.
 pub fn event_type(kind: u8) -> Option<EventType> {
-    EventType::ALL.get(usize::from(kind & !StreamRow::NOTICE)).copied()
+    match kind & !StreamRow::NOTICE {
+        ALERT_RESTORED => Some(EventType::AlertUpdated),
+        CONTACT_RESTORED => Some(EventType::ContactUpdated),
+        kind => EventType::ALL.get(usize::from(kind)).copied(),
+    }
 }
 
 /// Returns whether `record` has a stream position. It has none before its create arrives or after that is dropped.
