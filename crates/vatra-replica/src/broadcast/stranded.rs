@@ -161,6 +161,8 @@ fn send_log(now: Now, log: LogId, logs: &Logs, peers: &mut Peers, effects: &mut 
         // Add only the entries just sent, so that later arrivals below `next` show up as a mismatch.
         peer.stranded_progress.insert(log, StrandedProgress { next: to, count: progress.count + more, ..progress });
         let want = Want { request: UNSOLICITED, log, from, to, classes: WantClasses::All, budget: BUDGET_MAX };
+        // These entries are sent only once, so the peer must be able to accept those whose changes are deleted.
+        peer.send_statements(*key, state, &want, ENTRIES_PER_ROUND, effects);
         effects.push(Effect::Serve { peer: *key, want });
         is_sent = true;
     }

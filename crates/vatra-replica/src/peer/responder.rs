@@ -4,7 +4,7 @@ use vatra_model::NodeKey;
 use vatra_model::limits::ENTRY_BYTES_MAX;
 use vatra_model::wire::{Message, Want, WantClasses};
 
-use super::{BUDGET_MAX, BUDGET_MIN};
+use super::{BUDGET_MAX, BUDGET_MIN, Peer};
 use crate::input::{Effect, Event, Now, Reject};
 use crate::log::LogState;
 use crate::replica::Replica;
@@ -15,14 +15,21 @@ const REQUESTER_WINDOW_MS: u64 = 10_000;
 /// Maximum number of statement entries sent ahead of one response.
 const STATEMENTS_AHEAD_MAX: usize = 4;
 
-impl Replica {
-    /// Sends the erasure and pruning statements that a peer needs to accept the requested range, each once per link.
-    fn serve_statements(&mut self, key: NodeKey, want: &Want, effects: &mut Vec<Effect>) {
-        let (Some(state), Some(peer)) = (self.logs.get(&want.log), self.peers.get_mut(&key)) else { return };
+impl Peer {
+    /// Sends up to `count_max` of the erasure and pruning statements that this peer, whose key is `key`, needs to accept
+    /// the range `want` of the log `state`. Each is sent once per link.
+    pub(crate) fn send_statements(
+        &mut self,
+        key: NodeKey,
+        state: &LogState,
+        want: &Want,
+        count_max: usize,
+        effects: &mut Vec<Effect>,
+    ) {
         let needed = state.removals.needed_for(want.log, want.from, want.to).map(|by| (by.log, by.seq.0));
         let is_missing =
-            |(log, seq): &(_, u64)| peer.heights.of(log) <= *seq && peer.outgoing.statements.insert((*log, *seq));
-        for (log, from) in needed.filter(is_missing).take(STATEMENTS_AHEAD_MAX) {
+            |(log, seq): &(_, u64)| self.heights.of(log) <= *seq && self.outgoing.statements.insert((*log, *seq));
+        for (log, from) in needed.filter(is_missing).take(count_max) {
             let want = Want {
                 request: u32::MAX,
                 log,
@@ -34,7 +41,9 @@ impl Replica {
             effects.push(Effect::Serve { peer: key, want });
         }
     }
+}
 
+impl Replica {
     /// Serves the durable part of a requested range.
     ///
     /// A peer over its rate limit immediately gets `Done` with `more` set, and retries later.
@@ -62,7 +71,9 @@ impl Replica {
         let requesters = cache.requester_count(now.mono, REQUESTER_WINDOW_MS);
         match cache.rate_limiter(peer, now.mono).admit_response(now.mono, bytes_max, requesters) {
             Ok(()) => {
-                self.serve_statements(peer, &want, effects);
+                if let (Some(state), Some(requester)) = (self.logs.get(&want.log), self.peers.get_mut(&peer)) {
+                    requester.send_statements(peer, state, &want, STATEMENTS_AHEAD_MAX, effects);
+                }
                 effects.push(Effect::Serve { peer, want });
             }
             Err(reject) => {
