@@ -85,13 +85,14 @@ fn revocation_restores_erased_records_with_events() -> Result<()> {
 
 #[test]
 fn immediate_deletion_needs_root_key_of_owner() -> Result<()> {
-    let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
+    let mut lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
     let id = lab.client(0).publish(&alert("Dispatcher"))?.id;
     lab.wait_alert_count(1, SECONDS_MAX)?;
     lab.client(1).respond(&id, &json!({"note": "We know the dispatcher"}))?;
-    let erase = |keys: &str| format!("erase {id} --reason personal --now --member {}", keys_of(&lab, keys));
+    let (ua, lt) = (keys_of(&lab, "ua"), keys_of(&lab, "lt"));
+    let erase = |keys: &str| format!("erase {id} --reason personal --now --member {keys}");
     lab.cli(0).run(["erase", &id, "--reason", "personal", "--now"])?.expect_code(2)?;
-    lab.cli(0).run(erase("lt").split(' '))?.expect_code(1)?;
+    lab.cli(0).run(erase(&lt).split(' '))?.expect_code(1)?;
     ensure!(lab.client(0).has_alert(&id)?);
 
     // Receipts confirm the hiding, whatever the state of the deletion.
@@ -102,8 +103,13 @@ fn immediate_deletion_needs_root_key_of_owner() -> Result<()> {
     lab.client(0).post(&format!("/api/v1/erasures/{id}/delete"), &forged)?.expect_status(422)?;
     ensure!(status(1)?["deletion"]["stored_changes_of"] == json!(["LT", "UA"]));
 
-    vatra(&lab, 0, &erase("ua"))?;
-    let is_deleted = |node| status(node).map(|status| status["deletion"]["deleted"] == true);
+    // The key that signed the erasure need not be the node's current one.
+    lab.node_mut(0).stop()?;
+    vatra(&lab, 0, &format!("node rotate-key --member {ua}"))?;
+    lab.start(0)?;
+    vatra(&lab, 0, &erase(&ua))?;
+    let is_deleted =
+        |node| vatra(&lab, node, &format!("erase status {id}")).map(|status| status["deletion"]["deleted"] == true);
     lab.wait_until(SECONDS_MAX, "the deletion, including the response", || Ok(is_deleted(0)? && is_deleted(1)?))
         .map(drop)
 }

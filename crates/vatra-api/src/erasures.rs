@@ -64,7 +64,8 @@ pub struct Deletion {
     pub grace_remaining_seconds: Option<u64>,
     /// Members whose changes to the record this node still stores.
     pub stored_changes_of: Vec<MemberCode>,
-    /// Ids of the erase statements that this node signed and that are in their grace period.
+    /// Ids of this member's erase statements that are in their grace period. Another node's statement is listed only
+    /// if it erases nothing but this record.
     pub statements: Vec<ChangeId>,
 }
 

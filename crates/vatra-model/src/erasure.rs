@@ -107,9 +107,21 @@ pub fn is_deletion_authorised(
     statements: &[ChangeId],
     signature: &SignatureBytes,
 ) -> bool {
-    let bytes = deletion_bytes(charter.founding_hash(), member, statements);
-    let root = charter.current().member(member).and_then(|member| Public::new(&member.root.0).ok());
-    root.is_some_and(|root| root.verify(LABEL_DELETION, &bytes, signature).is_ok())
+    let root = charter.current().member(member).map(|member| member.root);
+    is_signed_by(root.into_iter(), &deletion_bytes(charter.founding_hash(), member, statements), signature)
+}
+
+/// Returns whether `statement` is an immediate deletion that a current or former root key of `member` has authorised.
+fn was_deletion_authorised(charter: &crate::charter::Charter, member: MemberCode, statement: &Statement) -> bool {
+    let Statement::DeleteNow { statements, signature } = statement else { return false };
+    let mut roots =
+        Vec::from_iter(charter.epochs().iter().filter_map(|signed| Some(signed.epoch().member(member)?.root)));
+    roots.dedup();
+    is_signed_by(roots.into_iter(), &deletion_bytes(charter.founding_hash(), member, statements), signature)
+}
+
+fn is_signed_by(mut roots: impl Iterator<Item = crate::RootKey>, bytes: &[u8], signature: &SignatureBytes) -> bool {
+    roots.any(|root| Public::new(&root.0).is_ok_and(|root| root.verify(LABEL_DELETION, bytes, signature).is_ok()))
 }
 
 fn deletion_bytes(founding: [u8; 32], member: MemberCode, statements: &[ChangeId]) -> Vec<u8> {

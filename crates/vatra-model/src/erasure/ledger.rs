@@ -258,7 +258,10 @@ impl ErasureLedger {
                 (updated.get_or_insert_with(|| self.of(member).statements.clone()), weight(&held.statement));
             let limit = || fits(statements, signer, false, size, 4).then_some(()).ok_or(InvalidStatement::Limit);
             let verdict = held.verdict(member, &by, charter).and_then(|()| limit());
-            invalid.extend(verdict.err());
+            // An authorisation lapses with its root key, which is no sign of misbehaviour.
+            let has_lapsed = verdict == Err(InvalidStatement::Unauthorised)
+                && super::was_deletion_authorised(charter, member, &held.statement);
+            invalid.extend(verdict.err().filter(|_| !has_lapsed));
             let is_final = matches!(verdict, Err(InvalidStatement::Malformed | InvalidStatement::NoRetention));
             if verdict.is_ok() || (!is_final && fits(statements, signer, true, size, 4)) {
                 statements.insert(by, HeldStatement { is_inactive: verdict.is_err(), ..held });

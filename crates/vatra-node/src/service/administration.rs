@@ -11,9 +11,11 @@ use vatra_model::draft::AlertDraft;
 use vatra_model::erasure::{ChangeRef, Statement};
 use vatra_model::exercise::{ANNOUNCEMENT, Exercise};
 use vatra_model::keys::SignatureBytes;
+use vatra_model::part::PartName;
 use vatra_model::schema::enums::{AlertKind, Tlp};
-use vatra_model::{ChangeId, LogId, MemberCode, NodeKey, RecordId, Seq, WallMs};
+use vatra_model::{Change, ChangeId, LogId, MemberCode, NodeKey, RecordId, RecordKind, Seq, WallMs, record_id};
 use vatra_projection::views::Views;
+use vatra_store::Snapshot;
 
 use super::{NodeService, call_options, wall};
 use crate::core::local::LocalOp;
@@ -31,7 +33,12 @@ struct EraseStatements {
 }
 
 impl EraseStatements {
-    fn read(views: &Views, record: RecordId, own: NodeKey, grace_ms: u64) -> anyhow::Result<Option<EraseStatements>> {
+    fn read(
+        views: &Views,
+        record: RecordId,
+        (own_member, own_key): (MemberCode, NodeKey),
+        grace_ms: u64,
+    ) -> anyhow::Result<Option<EraseStatements>> {
         let (ledger, snapshot) = (views.origins.erasure_ledger(), views.reader.snapshot()?);
         // Any member can name a record in a statement. While the record is visible, only its owner's statements count.
         let owner = views.view(&snapshot, record)?.map(|view| view.summary().owner);
@@ -60,12 +67,15 @@ impl EraseStatements {
             };
             stored_by.extend(changes.iter().any(is_stored).then_some(*member));
         }
+        // Another key's statement may be forged, and name more records than this one.
+        let own = pending().filter(|(member, _, held)| {
+            *member == own_member && (held.signer == own_key || names_only(views, &snapshot, &held.statement, record))
+        });
         let deletion = Deletion {
             deleted: stored_by.is_empty(),
             grace_remaining_seconds: remaining_ms.max().map(|ms| ms.div_ceil(1_000)),
             stored_changes_of: stored_by.into_iter().collect(),
-            // Another key's statement may be forged, and name more records than this one.
-            statements: pending().filter(|(_, _, held)| held.signer == own).map(|(_, by, _)| by.id).collect(),
+            statements: own.map(|(_, by, _)| by.id).collect(),
         };
         Ok((!statements.is_empty()).then(|| EraseStatements {
             last_seqs: statements.iter().map(|(_, by, _)| (by.log, by.seq)).collect(),
@@ -73,6 +83,29 @@ impl EraseStatements {
             deletion,
         }))
     }
+}
+
+/// Returns whether every change that `statement` erases is deleted, or is stored and belongs to `record` or its parts.
+fn names_only(views: &Views, snapshot: &Snapshot, statement: &Statement, record: RecordId) -> bool {
+    let Statement::Erase { changes, .. } = statement else { return false };
+    let (mut created, mut edited) = (BTreeSet::from([record]), BTreeSet::new());
+    for (change, _) in changes {
+        let Some(entry) = views.valid_entry(snapshot, change) else { return false };
+        match entry.change(change.index) {
+            Ok(Change::Create(create)) => {
+                let id = record_id(entry.origin.member, &create);
+                let part = PartName::from_id_source(&create.id_source).filter(|_| create.kind == RecordKind::Part);
+                if id != record && part.is_none_or(|part| part.alert != record) {
+                    return false;
+                }
+                created.insert(id);
+            }
+            Ok(Change::Edit(edit)) => edited.extend([edit.record]),
+            _ if entry.is_dropped(change.index) => {}
+            _ => return false,
+        }
+    }
+    edited.is_subset(&created)
 }
 
 fn erasure_receipt(member: MemberCode, nodes: Vec<NodeReach>) -> ErasureReceipt {
@@ -127,8 +160,11 @@ impl Administration for NodeService {
     }
 
     async fn erasure(&self, id: RecordId) -> Result<Erasure, ServiceError> {
-        let (own, grace_ms) =
-            (self.inner.config.borrow().certificate.certificate().key, self.trust().charter().current().grace_ms());
+        let own = {
+            let config = self.inner.config.borrow();
+            (config.member, config.certificate.certificate().key)
+        };
+        let grace_ms = self.trust().charter().current().grace_ms();
         let statements = self.read(move |inner| EraseStatements::read(&inner.shared.views, id, own, grace_ms)).await?;
         let EraseStatements { last_seqs, first, deletion } = statements.ok_or_else(|| {
             ServiceError::new(ServiceErrorKind::NotFound, format!("no erasure of {id} was found on this node"))

@@ -111,7 +111,8 @@ fn erase_now(api: &Api, id: RecordId, reason: Option<&str>, keys: &MemberKeys) -
     if statements.is_empty() {
         anyhow::ensure!(
             erasure["deletion"]["grace_remaining_seconds"].is_null(),
-            "another node erased this record; run the command against that node"
+            "the erasure was signed by another node and may cover other records; run the command against that node, or \
+             wait for the grace period"
         );
         return Ok(erasure);
     }
