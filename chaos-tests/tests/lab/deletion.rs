@@ -138,7 +138,7 @@ fn member_that_returns_after_pruning_gets_event_and_confirms_deletion() -> Resul
     ensure!(finding(&lab, pl, "deletion-suspended")?.is_some_and(|finding| finding["severity"] == "critical"));
     check_invisible(&lab, pl, &id, "Substation")?;
     let suspended = vatra(&lab, pl, "erase confirm --dry-run")?;
-    ensure!(suspended["suspended"][0]["records"] == 1 && vatra(&lab, pl, "erase confirm")? == suspended);
+    ensure!(suspended["suspended"][0]["records"] == 1 && vatra(&lab, pl, "erase confirm")? == suspended, "{suspended}");
     ensure!(finding(&lab, pl, "deletion-suspended")?.is_none());
     Ok(())
 }

@@ -194,6 +194,12 @@ impl ErasureLedger {
         self.of(member).statements.iter().filter(|(_, held)| !held.is_inactive)
     }
 
+    /// Returns the key that signed the statement of `member` at `by`, if the ledger has it.
+    #[must_use]
+    pub fn signer_of(&self, member: MemberCode, by: &ChangeRef) -> Option<NodeKey> {
+        self.of(member).statements.get(by).map(|held| held.signer)
+    }
+
     /// Returns the valid statements of all members.
     pub fn all_statements(&self) -> impl Iterator<Item = (MemberCode, &ChangeRef, &HeldStatement)> {
         self.0.keys().flat_map(|member| self.statements(*member).map(|(by, held)| (*member, by, held)))

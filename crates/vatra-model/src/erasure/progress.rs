@@ -13,8 +13,8 @@ use crate::{ChangeId, LogId};
 pub struct DeletionProgress {
     /// For each statement that is not due, the time that the node has been running since its receipt, in milliseconds.
     pub ages_ms: BTreeMap<ChangeId, u64>,
-    /// For each checkpoint that hid active records, their number. While a member has such a checkpoint, none of its
-    /// checkpoints becomes due.
+    /// For each checkpoint that hid active records, their number, without those that another checkpoint of the same key
+    /// counts. While a member has such a checkpoint, none of its checkpoints becomes due.
     pub suspended: BTreeMap<ChangeId, u64>,
     /// Entries that a void statement had hidden, and that have not been applied again yet.
     pub restoring: Pruned,

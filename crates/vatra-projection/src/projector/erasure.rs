@@ -459,9 +459,11 @@ impl RebuiltRecord {
         };
         let is_erased = hidden.erased.contains_key(&change);
         if is_active && !is_erased && !round.ledger.deleted(member).contains(&change) {
-            let checkpoints = hidden.checkpoints.iter();
+            let (checkpoints, mut signers) = (hidden.checkpoints.iter(), BTreeSet::new());
             for (by, _) in checkpoints.filter(|(_, pruned)| pruned.has_change(change.log, change.seq, change.index)) {
-                *projector.progress_mut(round).suspended.entry(by.id).or_default() += 1;
+                // A later checkpoint may repeat an earlier one.
+                let is_first = signers.insert(round.ledger.signer_of(member, by));
+                *projector.progress_mut(round).suspended.entry(by.id).or_default() += u64::from(is_first);
             }
         }
         let is_recent = self.rows.last().is_some_and(|(row, _, _)| row.received.plus(RECENT_EVENT_MS) > round.now);
