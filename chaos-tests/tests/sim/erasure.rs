@@ -125,8 +125,20 @@ impl Harness {
     fn replicate_and_stop(&mut self, node: usize) {
         let peer = (self.member(node) + 1) % MEMBERS;
         self.world.heal(node, peer);
-        self.world.converge_core(&[node, peer], 60_000);
+        if self.has_statement_without_entry(node) || self.has_statement_without_entry(peer) {
+            // The two need not hide the same changes until they reach a node that has the entry.
+            self.world.run_for(60_000);
+        } else {
+            self.world.converge_core(&[node, peer], 60_000);
+        }
         self.world.crash(node, Keep::Unsynced);
+    }
+
+    /// Returns whether `node` applies a statement that it cannot relay, because it knows it only from before a restore.
+    fn has_statement_without_entry(&self, node: usize) -> bool {
+        let views = self.world.core(node).views();
+        let (ledger, snapshot) = (views.origins.erasure_ledger(), views.reader.snapshot().expect("readable store"));
+        ledger.all_statements().any(|(_, by, _)| views.valid_entry(&snapshot, by).is_none())
     }
 
     /// Lets `ms` pass in three steps, each of which runs only long enough to replicate the work of overdue timers.
