@@ -33,6 +33,8 @@ fn new_records_of_a_quarantined_member_are_withheld_until_release() -> Result<()
     lab.client(UA).cut(json!(["LT"]), 600, "relay")?;
     let withheld = lab.client(LT).publish(&alert("Withheld", "green"))?.id;
     let sealed = lab.client(LT).publish(&alert("Withheld and sealed", "amber"))?.id;
+    let erased = lab.client(LT).publish(&alert("Withheld and erased", "green"))?.id;
+    vatra(&lab, LT, &format!("erase {erased} --reason flood"))?;
     lab.client(LT).update(&earlier, &json!({"title": "Withheld edit"}))?;
     lab.wait_until(SECONDS_MAX, "the relay", || lab.client(PL).has_alert(&withheld))?;
     lab.client(PL).respond(&withheld, &json!({"note": "Seen"}))?;
@@ -42,6 +44,7 @@ fn new_records_of_a_quarantined_member_are_withheld_until_release() -> Result<()
     let check_hidden = |lab: &Lab| -> Result<()> {
         let last = lab.client(UA).publish(&alert("Own", "green"))?.id;
         assert_eq!(replayed(lab, UA, &withheld, &last)?, [""; 0]);
+        assert_eq!(replayed(lab, UA, &erased, &last)?, [""; 0]);
         assert_eq!(replayed(lab, UA, &earlier, &last)?, ["vatra.alert.created"]);
         for path in ["", "/history", "/indicators", "/reach"] {
             lab.client(UA).get(&format!("/api/v1/alerts/{withheld}{path}"))?.expect_status(404)?;
@@ -51,7 +54,7 @@ fn new_records_of_a_quarantined_member_are_withheld_until_release() -> Result<()
             assert!(!page.contains(&withheld) && !page.contains(&sealed), "{path}: {page}");
         }
         let feed = lab.client(UA).get("/feeds/misp/manifest.json")?.expect_status(200)?.to_string();
-        assert!(feed.contains("Own") && !feed.contains("Withheld"), "{feed}");
+        assert!(feed.contains("Own") && !feed.contains("Withheld") && !feed.contains("Erased"), "{feed}");
         assert_eq!(vatra(lab, UA, "quarantine list")?["items"][0]["withheld"], 2);
         assert!(lab.client(UA).get("/api/v1/doctor")?.expect_status(200)?.to_string().contains("origin-quarantined"));
         Ok(())
@@ -97,9 +100,20 @@ fn quarantine_of_a_node_applies_to_the_whole_site_and_survives_failover() -> Res
     site.while_stopped(1, |site| Ok(std::fs::remove_dir_all(site.path(1, "store"))?))?;
     site.lab.wait_converged(&[0, 1, 2], SECONDS_MAX)?;
     assert_eq!((site.client(1).has_alert(&earlier)?, site.client(1).has_alert(&withheld)?), (true, false));
-    site.client(0).publish(&alert("Own", "green"))?;
+    let own = site.client(0).publish(&alert("Own", "green"))?.id;
     site.wait("a later alert", || Ok(has_seen(&receiver, "Own")))?;
     assert!(!has_seen(&receiver, "Withheld"));
+
+    // The sink's portable cursor does not cover the withheld alert, so any other node would deliver it.
+    site.wait("a cursor after the later alert", || {
+        let cursor = site.subscription(0, "hook")?["portable_cursor"].as_str().unwrap_or_default().to_owned();
+        let resumed = site.client(2).follow(Start::After(cursor.clone()))?;
+        let marker = site.client(2).publish(&alert("Marker", "green"))?.id;
+        resumed.wait(SECONDS_MAX, "the marker", |events| events.iter().any(|event| event.subject == marker))?;
+        let has = |record: &str| resumed.events().iter().any(|event| event.subject == record && event.is_new_alert());
+        assert!(has(&withheld), "the cursor {cursor} covers a withheld alert");
+        Ok(!has(&own))
+    })?;
 
     // Release needs no quorum.
     site.lab.node_mut(0).kill()?;

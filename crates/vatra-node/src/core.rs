@@ -343,6 +343,7 @@ impl NodeCore {
         for change in pending::all(&snapshot)? {
             heights.entry(change.log).and_modify(|height| *height = change.seq.0.min(*height));
         }
+        self.backlog.origin_quarantine.exclude_withheld(self.views(), &mut heights);
         // While decryption is in progress, the stream may lack sealed events for any key.
         let is_complete = !self.projector.is_unsealing();
         let keys = self.projector.keys().public().filter(|_| is_complete).map(vatra_stream::KeyTag::of).collect();

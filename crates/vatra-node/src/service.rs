@@ -43,7 +43,7 @@ use vatra_model::charter::CharterMember;
 use vatra_model::draft::{AlertDraft, AlertPatch, ContactPatch, Patched, ResponseDraft, SetPatch};
 use vatra_model::schema::alert_elements::TimelineEntry;
 use vatra_model::schema::enums::{AlertStatus, Tlp};
-use vatra_model::{MemberCode, RecordId, RecordKind, WallMs};
+use vatra_model::{MemberCode, Position, RecordId, RecordKind, WallMs};
 use vatra_site::{Command, Outcome};
 use vatra_store::ReadOnlyReason;
 use vatra_store::engine::EngineError;
@@ -193,7 +193,8 @@ impl NodeService {
     async fn view(&self, id: RecordId, kind: RecordKind) -> Result<Option<ViewJson>, ServiceError> {
         self.read(move |inner| {
             let snapshot = inner.shared.views.reader.snapshot()?;
-            let is_withheld = inner.shared.origin_filter.rule_for(&inner.shared.views, &snapshot, id)?.is_some();
+            let is_withheld =
+                inner.shared.origin_filter.rule_for(&inner.shared.views, &snapshot, id, Position(0))?.is_some();
             let view = inner.shared.views.current_item(&snapshot, id)?.map(|item| lists::view_json(&item));
             Ok(view.filter(|view| view.summary.record_kind == kind && !is_withheld))
         })

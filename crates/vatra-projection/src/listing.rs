@@ -272,9 +272,9 @@ impl Listing {
     }
 
     /// Sets [`ListRow::withheld_by`] for the records that were created at `from` or later.
-    pub fn withhold(&mut self, from: Position, mut rule_for: impl FnMut(RecordId) -> Option<u8>) {
+    pub fn withhold(&mut self, from: Position, mut rule_for: impl FnMut(&ListRow) -> Option<u8>) {
         let start = self.rows.partition_point(|row| row.created < from);
-        self.rows[start..].iter_mut().for_each(|row| row.withheld_by = rule_for(row.record));
+        self.rows[start..].iter_mut().for_each(|row| row.withheld_by = rule_for(row));
     }
 
     /// Returns the row of `record` if it is visible or only withheld.

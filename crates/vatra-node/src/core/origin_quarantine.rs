@@ -8,7 +8,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 
 use serde::{Deserialize, Serialize};
 use vatra_model::view::Summary;
-use vatra_model::{Position, RecordId, codec};
+use vatra_model::{LogId, Position, RecordId, codec};
 use vatra_projection::views::{Views, event_type};
 use vatra_replica::Now;
 use vatra_site::{QuarantineRule, QuarantinedOrigin};
@@ -56,13 +56,24 @@ impl AppliedRule {
             }
     }
 
-    fn withholds_record(&self, views: &Views, snapshot: &Snapshot, record: RecordId) -> Result<bool, ReadError> {
-        let Some(id) = snapshot.id(record)?.filter(|id| id.created >= self.from) else { return Ok(false) };
-        Ok(snapshot.stream_row(id.created)?.is_some_and(|row| self.covers(views, snapshot, &row)))
+    /// Returns whether the origin created `record` during the quarantine.
+    ///
+    /// An erased or pruned record has no rows but its retraction, which names its create. `latest` is the position of
+    /// that row, or 0 if it is not known.
+    fn withholds_record(
+        &self,
+        views: &Views,
+        snapshot: &Snapshot,
+        record: RecordId,
+        latest: Position,
+    ) -> Result<bool, ReadError> {
+        let created =
+            snapshot.id(record)?.map(|id| id.created).filter(|created| *created > Position(0)).unwrap_or(latest);
+        Ok(created >= self.from && snapshot.stream_row(created)?.is_some_and(|row| self.covers(views, snapshot, &row)))
     }
 
     fn withholds_event(&self, views: &Views, snapshot: &Snapshot, row: &StreamRow) -> Result<bool, ReadError> {
-        Ok(self.withholds_record(views, snapshot, row.record)?
+        Ok(self.withholds_record(views, snapshot, row.record, row.position)?
             || (self.covers(views, snapshot, row) && !restricts_record(&views.origins.unmasked(*row))))
     }
 }
@@ -88,14 +99,17 @@ impl OriginFilter {
     }
 
     /// Returns the index in [`OriginFilter::rules`] of a rule that hides `record`, if a quarantined origin created it.
+    ///
+    /// `latest` is the position of the record's latest event. It may be 0 if removed records are of no interest.
     pub(crate) fn rule_for(
         &self,
         views: &Views,
         snapshot: &Snapshot,
         record: RecordId,
+        latest: Position,
     ) -> Result<Option<usize>, ReadError> {
         for (index, rule) in self.rules().iter().enumerate() {
-            if rule.withholds_record(views, snapshot, record)? {
+            if rule.withholds_record(views, snapshot, record, latest)? {
                 return Ok(Some(index));
             }
         }
@@ -126,6 +140,18 @@ pub(super) struct OriginQuarantine {
 impl OriginQuarantine {
     pub(super) fn has_work(&self) -> bool {
         self.is_unsaved || !self.releases.is_empty()
+    }
+
+    /// Lowers the `heights` of a portable cursor so that they cover no withheld entry. A subscriber that moves to
+    /// another node then receives those events there, whatever that node knows of the quarantine.
+    pub(super) fn exclude_withheld(&self, views: &Views, heights: &mut BTreeMap<LogId, u64>) {
+        for applied in self.filter.rules().iter().chain(&self.releases) {
+            for (log, height) in heights.iter_mut() {
+                if views.origins.get(log).is_some_and(|writer| applied.origin.includes(writer.member, writer.node)) {
+                    *height = applied.rule.heights.get(log).copied().unwrap_or(0).min(*height);
+                }
+            }
+        }
     }
 }
 
@@ -166,7 +192,7 @@ impl NodeCore {
             if rules.remove(&applied.origin).is_some() {
                 active.push(applied);
             } else {
-                state.releases.push(AppliedRule { release: Some((Position(0), last)), ..applied });
+                state.releases.push(AppliedRule { release: Some((Position(applied.from.0 - 1), last)), ..applied });
                 state.is_unsaved = true;
             }
         }
@@ -189,18 +215,14 @@ impl NodeCore {
         else {
             return Ok(());
         };
-        // Ignore where the rule took effect on this node. A sibling may have applied it earlier, and a sink that has
-        // moved here from that sibling has then missed those events too.
-        let scope = AppliedRule { from: Position(1), ..released.clone() };
         let (views, snapshot) = (self.views(), self.views().reader.snapshot()?);
         let page = snapshot.stream_after(at, RELEASE_ROWS_MAX)?;
         for row in page.rows.iter().take_while(|row| row.position <= last) {
-            if scope.withholds_event(views, &snapshot, row)?
+            if released.withholds_event(views, &snapshot, row)?
                 && !state.filter.withholds(views, &snapshot, row)?
                 && !views.is_revoked(&snapshot, row).unwrap_or(false)
             {
-                // A notice is not a change, so it neither extends the record's history nor counts as delivered when a
-                // portable cursor covers its entry.
+                // A notice is not a change, so it does not extend the record's history.
                 self.reemit_event(now, &snapshot, row.position, StreamRow::NOTICE, &mut batch);
             }
             at = row.position;

@@ -126,8 +126,9 @@ impl DriverHandle {
     pub(crate) fn withhold_quarantined(&self, listing: &mut Listing, from: Position) {
         let snapshot = (!self.origin_filter.rules().is_empty()).then(|| self.views.reader.snapshot().ok()).flatten();
         // A record that cannot be read here cannot be served either.
-        listing.withhold(from, |record| {
-            u8::try_from(self.origin_filter.rule_for(&self.views, snapshot.as_ref()?, record).ok()??).ok()
+        listing.withhold(from, |row| {
+            u8::try_from(self.origin_filter.rule_for(&self.views, snapshot.as_ref()?, row.record, row.latest).ok()??)
+                .ok()
         });
     }
 

@@ -18,7 +18,7 @@ use super::Inner;
 pub(super) fn page(inner: &Inner, alert: RecordId, query: &IndicatorsQuery) -> anyhow::Result<Option<IndicatorPage>> {
     let views = &inner.shared.views;
     let snapshot = views.reader.snapshot()?;
-    if inner.shared.origin_filter.rule_for(views, &snapshot, alert)?.is_some() {
+    if inner.shared.origin_filter.rule_for(views, &snapshot, alert, Position(0))?.is_some() {
         return Ok(None);
     }
     let view = views.user_view(&snapshot, alert)?.filter(|view| view.summary().tlp <= query.clearance);

@@ -39,12 +39,12 @@ fn resolve(trust: &Trust, text: &str) -> Result<QuarantinedOrigin, ServiceError>
     match Vec::from_iter(origins.filter(|origin| is_named(trust, *origin, text)))[..] {
         [origin] => Ok(origin),
         [] => Err(origin_error(
-            ServiceErrorKind::Invalid,
+            ServiceErrorKind::NotFound,
             "origin is neither a member nor a node that this node knows".to_owned(),
             "use a member code, a node name or a node key from `vatra status`",
         )),
         _ => Err(origin_error(
-            ServiceErrorKind::Invalid,
+            ServiceErrorKind::Conflict,
             format!("origin {text} matches several nodes"),
             "use MEMBER/NODE or the node key",
         )),
@@ -84,7 +84,7 @@ impl NodeService {
         let (member, key) = (self.inner.member, self.inner.config.borrow().certificate.certificate().key);
         if origin.includes(member, key) {
             let detail = format!("origin {text} includes this node");
-            return Err(origin_error(ServiceErrorKind::Invalid, detail, "name another member or another node"));
+            return Err(origin_error(ServiceErrorKind::Conflict, detail, "name another member or another node"));
         }
         let active = self.inner.shared.site.read(|state| state.quarantined());
         if active.contains_key(&origin) {
