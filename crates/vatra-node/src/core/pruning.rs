@@ -198,7 +198,15 @@ impl NodeCore {
         }
         // Another node of this member may have signed a checkpoint during the scan.
         scan.pruned.merge(&known.pruned);
-        let mut has_changed = scan.pruned != known.pruned;
+        // A header that was kept as the last of an open log does not justify a checkpoint. That checkpoint would prune its
+        // predecessor but keep its header in turn, so an idle member would never stop signing them.
+        let mut with_headers = known.pruned.clone();
+        for (log, seq, _) in scan.pruned.without(&known.pruned).entry_ranges() {
+            if scan.logs.get(&log).is_some_and(|own| !own.may_close) {
+                with_headers.add_header(log, Seq(seq));
+            }
+        }
+        let mut has_changed = !scan.pruned.without(&with_headers).is_empty();
         // Only checkpoints that are due are repeated and replaced, because a repetition would outlive a revocation of
         // their signer. One repetition at a time is enough.
         let is_repeating = !known.checkpoints.keys().any(|by| known.pruned.has_change(by.log, by.seq, by.index));
