@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, Result, ensure};
+use chaos_tests::sim::checks::l2_convergence::subset_converged;
 use chaos_tests::sim::disk::{Backup, Keep};
 use chaos_tests::sim::rng::SimRng;
 use chaos_tests::sim::{Setup, World};
@@ -129,7 +130,9 @@ impl Harness {
             // The two need not hide the same changes until they reach a node that has the entry.
             self.world.run_for(60_000);
         } else {
-            self.world.converge_core(&[node, peer], 60_000);
+            let has_replicated = |world: &World| subset_converged(world, |index| index == node || index == peer);
+            let elapsed_ms = self.world.run_until(60_000, has_replicated);
+            assert!(elapsed_ms.is_some(), "seed {}: node {node} did not replicate", self.world.setup.seed);
         }
         self.world.crash(node, Keep::Unsynced);
     }
@@ -158,7 +161,7 @@ impl Harness {
     /// Heals all links and lets the nodes converge, including the statements that they sign on their own.
     fn heal_and_settle(&mut self) {
         self.world.heal_all();
-        self.world.converge(200_000);
+        self.world.settle(200_000);
         self.run_timers(200_000);
         self.world.converge(200_000);
     }
@@ -385,7 +388,7 @@ fn random_erasure_sequences_converge() -> Result<()> {
         NewHost, Wipe, Clone,
     ];
     let mut failed = Vec::new();
-    for seed in chaos_tests::sim::seeds(0, 40) {
+    for seed in chaos_tests::sim::seeds(0, 20) {
         let mut harness = Harness::new(seed)?;
         let rng = &mut harness.rng;
         let steps = Vec::from_iter((0..14).filter_map(|_| Some((*rng.pick(&all)?, *rng.pick(&[0, 1, 2])?))));

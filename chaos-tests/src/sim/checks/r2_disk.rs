@@ -84,7 +84,7 @@ pub fn check_accounting(world: &World) -> Vec<String> {
     let differs = |(index, core): (usize, &NodeCore)| {
         let counted = BTreeMap::from_iter(core.replica().quota_usage().map(|of| ((of.member, of.node), of.bytes)));
         let mut stored = by_origin(core);
-        // A log is charged from when its descriptor arrives, but has no row while all its entries are pruned or rejected.
+        // A log is charged from when its first entry arrives, but has no row if that entry was rejected or not written.
         let (replica, views) = (core.replica(), core.views());
         let charter = replica.trust().charter();
         for log in replica.status(world.nodes[index].now(world.now_us())).logs {

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use vatra_model::change::{IdSource, record_id};
+use vatra_model::change::{IdSource, Source, record_id};
 use vatra_model::draft::Patched;
 use vatra_model::schema::enums::AlertStatus;
 use vatra_model::view::View;
@@ -71,6 +71,10 @@ impl Intents {
                 });
                 alert.may_disappear |= create.ops.iter().any(expires);
                 alert.is_edited |= create.is_republished();
+                if alert.is_import && create.source == Source::Person {
+                    // A person may deliberately publish the item again, which supersedes its ending.
+                    alert.acknowledged.retain(|(purpose, _)| *purpose == Purpose::Write);
+                }
                 return Purpose::Write;
             }
             LocalOp::PatchAlert { record, patch } if matches!(patch.status, Patched::To(status) if status.is_terminal()) => {
