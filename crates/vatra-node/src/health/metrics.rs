@@ -294,6 +294,9 @@ mod tests {
         let mut registry = Registry::default();
         let metrics = Metrics::register(&mut registry);
         // Series with a member label only exist once a value has been set.
+        for family in [&metrics.quota_used, &metrics.quota_node_used] {
+            family.get_or_create(&Member { member: "UA".into() }).set(0);
+        }
         metrics.projector.set_quarantine_counts([("UA".parse().expect("member code is valid"), 1)].into());
         let mut text = String::new();
         prometheus_client::encoding::text::encode(&mut text, &registry).expect("writing to a string succeeds");
