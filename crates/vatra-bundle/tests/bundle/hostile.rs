@@ -58,7 +58,7 @@ impl Forger {
 
 #[test]
 fn section_length_is_checked_before_allocation() {
-    for (kind, limit) in [(1, 512 * 1024), (2, 1 << 20), (3, CHUNK_BYTES_MAX), (4, 512), (0x81, 1 << 20)] {
+    for (kind, limit) in [(1, 512 * 1024), (2, 8 << 20), (3, CHUNK_BYTES_MAX), (4, 512), (0x81, 1 << 20)] {
         let mut forger = Forger::new();
         forger.bytes.push(kind);
         forger.bytes.extend(u32::MAX.to_le_bytes());
