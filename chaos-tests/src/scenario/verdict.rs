@@ -326,7 +326,7 @@ pub const INVARIANTS: &[Invariant] = &[
     ),
     invariant(
         "S13",
-        "deletion: only its owner hides an active alert, and an erased or cancelled import never returns",
+        "deletion: only its owner hides an active alert, and no import revives an alert",
         "the visible alerts of each node against the operations that clients requested",
     ),
     invariant(

@@ -363,7 +363,7 @@ fn list_and_explain_cover_all_names() {
         }
     }
     let unsupported = "verbs that the simulator does not support: \
-        cpu, memory, fds, truncate, subscriber, webhook, replace_root, upgrade\n";
+        cpu, memory, fds, truncate, subscriber, webhook, upgrade\n";
     assert!(words.contains(unsupported), "{words}");
     for (verb, expected) in [
         ("cpu", "does not support this verb: simulated nodes are not processes. Supported backends: netns.\n"),
