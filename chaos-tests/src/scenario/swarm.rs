@@ -251,7 +251,10 @@ pub fn scenario(seed: u64) -> Scenario {
         swarm.kinds.push(SwarmKind::Revoke);
     }
     if let Some(swarm) = generated.swarm.as_mut().filter(|_| rng.permille(OPERATIONS_PERMILLE)) {
-        swarm.kinds.extend(OPERATIONS.into_iter().chain([SwarmKind::Retention]).filter(|_| rng.permille(600)));
+        // Each rotation restarts a node, which is expensive, so fewer scenarios have them.
+        let share = |kind: &SwarmKind| if matches!(kind, SwarmKind::Rekey | SwarmKind::RotateKey) { 300 } else { 600 };
+        let kinds = OPERATIONS.into_iter().chain([SwarmKind::Retention]);
+        swarm.kinds.extend(kinds.filter(|kind| rng.permille(share(kind))));
         // At least two members must remain, even after a revocation.
         let ends_membership = rng.pick(&[SwarmKind::ReplaceRoot, SwarmKind::Leave]).copied();
         swarm.kinds.extend(ends_membership.filter(|_| revokes && count >= 4 && rng.permille(600)));
