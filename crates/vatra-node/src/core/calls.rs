@@ -386,6 +386,7 @@ impl NodeCore {
         let visible = loaded.and_then(|loaded| loaded.view().map(|view| (loaded, view)));
         let Some((loaded, view)) = visible else { return Err(LocalError::NotFound(record)) };
         let view = self.projector.views.with_tombstone(snapshot, view).map_err(unreadable)?;
+        let view = self.projector.views.with_charter(snapshot, view);
         options.check(self.me.member, &view)?;
         if let LocalOp::Erase { reason, .. } = &op {
             return self.erase(snapshot, &view, reason);

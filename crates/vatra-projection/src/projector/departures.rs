@@ -1,7 +1,7 @@
 //! Notices for records that a member's removal or demotion ends or marks (ADR 0070).
 //!
 //! Views reflect a charter as soon as it is applied. A scan of the stream then emits a notice for each record whose
-//! view differs from its latest event. The scan is idempotent, so only its completion is stored.
+//! view differs from its latest event. The scan is idempotent, so its position is not stored.
 
 use std::collections::BTreeSet;
 
@@ -21,6 +21,9 @@ use crate::views::{all_positions, event_kind, event_type};
 
 /// Key of the index row that holds the hash of the last epoch for which all notices were emitted.
 const DONE_KEY: &[u8] = b"departures";
+/// Key prefix of the rows that hold the position of a record's latest notice, which its history does not list. The
+/// record ID follows.
+const NOTICE_PREFIX: &[u8] = b"departed/";
 /// Maximum number of stream rows that one commit scans.
 const ROWS_MAX: usize = if cfg!(test) { 8 } else { 4096 };
 /// Maximum number of records that one commit examines.
@@ -96,7 +99,17 @@ impl Projector {
         let (snapshot, record) = (&round.snapshot, created.record);
         let Some(view) = self.views.view(snapshot, record)? else { return Ok(()) };
         let latest = all_positions(snapshot, record)?.pop().unwrap_or(created.position);
-        let latest = snapshot.stream_row(latest)?.with_context(|| format!("stream row {latest} is missing"))?;
+        let key = [NOTICE_PREFIX, &record.0].concat();
+        let saved = match snapshot.index(&key) {
+            Err(ReadError::Corrupt(_)) => None,
+            saved => saved?,
+        };
+        let noticed = saved.and_then(|row| row.try_into().ok()).map(u64::from_be_bytes).map(Position);
+        let notice = noticed.filter(|noticed| *noticed > latest).map(|noticed| snapshot.stream_row(noticed));
+        let latest = match notice.transpose()?.flatten() {
+            Some(notice) => notice,
+            None => snapshot.stream_row(latest)?.with_context(|| format!("stream row {latest} is missing"))?,
+        };
         let before = Summary::from_bytes(&self.views.origins.unmasked(latest).summary);
         let before = before.context("stream row has a corrupt summary")?;
         let now = expiry::summary(&view, round.watermark);
@@ -119,6 +132,9 @@ impl Projector {
             ..*created
         };
         let Some(event) = self.views.event(snapshot, &row, round.watermark)? else { return Ok(()) };
+        if noticed.is_some() || self.views.origins.charter_if_left(now.owner).is_some() {
+            round.out.commit.index.push((key, Some(row.position.0.to_be_bytes().to_vec())));
+        }
         round.next = Position(round.next.0 + 1);
         round.bytes += event.view.len();
         round.out.events.push(event);

@@ -296,7 +296,7 @@ impl Projector {
         } else if scan.raised_from.is_some_and(|earlier| !earlier.covers(seq, decoded.hash)) {
             let skip_reason = self.begin_entry(round, &decoded.origin, decoded.hash);
             round.entries.push(decoded);
-            self.project_changes(round, skip_reason)?;
+            self.restore_changes(round, skip_reason)?;
         }
         Ok(false)
     }

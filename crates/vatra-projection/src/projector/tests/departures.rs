@@ -43,14 +43,14 @@ fn removal_ends_active_alerts_once_and_keeps_digest() {
     let shared_id = record_id(member(UA), &shared);
     let creates = (0..12).map(create).chain([shared]).map(Change::Create);
     let first = fixture.entry(UA, &Vec::from_iter(creates));
-    let resolved = fixture.entry(UA, &[edit(id(0), SectionId::Core, vec![id_of(&first)], text("status", "resolved"))]);
+    let resolved = fixture.entry(UA, &[edit(id(0), SectionId::Core, Vec::new(), text("status", "resolved"))]);
     let late = fixture.entry(UA, &[Change::Create(create(30))]);
     let removed = amended(&founding(), &resolved, remove_ua);
     fixture.ingest(vec![first.clone(), resolved.clone()]);
     let digest = fixture.projector.state.digest;
     fixture.ingest(vec![late.clone()]);
 
-    // Restart after every commit, until the last notice has been emitted.
+    // Restart after more and more commits, until one scan completes.
     let mut events = fixture.commit_chunk(&Batch { charter: Some(removed.encode()), ..Batch::default() });
     for commits in 1..12 {
         (0..commits).for_each(|_| events.extend(fixture.commit_chunk(&Batch::default())));
@@ -117,6 +117,7 @@ fn lapsed_revocation_restores_records_up_to_member_cut() {
     fixture.restart(&replaced);
     events.extend(fixture.finish());
     let created = [1, 2].map(|number| (EventType::AlertCreated, id(number)));
-    assert_eq!(types(&events), [created[0], (EventType::AlertResponded, id(1)), created[1]]);
+    let restored = [1, 2].map(|number| (EventType::AlertUpdated, id(number)));
+    assert_eq!(types(&events), [created[0], (EventType::AlertResponded, id(1)), restored[0], created[1], restored[1]]);
     assert_eq!((fixture.projector.state.alerts, fixture.projector.state.digest), (before.alerts, before.digest));
 }
