@@ -15,7 +15,7 @@ BEYOND_SCHEMAS = (
     "not a member or group in the charter",
     "is not in the audience",
     "cannot be stricter than green",
-    "seq is required",
+    "seq or from is required",
     "log is required",
     "does not match the id in the path",
     "has been modified",  # If-Match
