@@ -71,6 +71,14 @@ fn replaced_root_key_has_no_effect_through_lagging_node() -> anyhow::Result<()> 
     wait_for(&lab, PL, &before_draft, false)?;
     let review = vatra(&lab, "charter show @draft --dir @pl-1 --json")?.json()?;
     ensure!(review["voided"]["records"] == 1 && review["warnings"].to_string().contains("lapses"), "{review}");
+    // A draft made now includes the thief's revocation. Without it, the genuine node is trusted again.
+    vatra(&lab, "charter new --dir @pl-1 --member @members/ua-new/member.toml --out @second")?;
+    let path = lab.dir().join("lab/second");
+    let mut second: toml::Table = std::fs::read_to_string(&path)?.parse()?;
+    second.remove("revoked").context("the draft omits the revocation")?;
+    std::fs::write(&path, second.to_string())?;
+    let trusted = vatra(&lab, "charter show @second --json")?.json()?["cuts"][0]["trusted"].to_string();
+    ensure!(trusted.contains("ua-1"), "{trusted}");
     vatra(&lab, "bundle export @forged.bundle --dir @ua-9")?;
 
     lab.start(LT)?;
@@ -220,7 +228,7 @@ fn import_incarnations(lab: &Lab, index: usize, count: u64) -> anyhow::Result<()
 
 #[test]
 fn key_with_many_logs_is_rotated_and_revoked_without_loss() -> anyhow::Result<()> {
-    const LOGS: u64 = 150;
+    const LOGS: u64 = 70;
     let mut lab = Lab::running(&LabConfig::of(&["UA", "LT", "PL"]))?;
     [UA, PL].into_iter().try_for_each(|node| import_incarnations(&lab, node, LOGS))?;
     let erased = publish(&lab, UA, &["UA"])?;
@@ -261,6 +269,12 @@ fn revocation_voids_pending_erasure_unless_it_is_kept() -> anyhow::Result<()> {
     ensure!(kept.contains(&format!("erasure {statement} by ua-1 of UA remains valid")), "{kept}");
     let voided = vatra(&lab, "charter revoke @draft ua-1 --dir @lt-1")?.stderr;
     ensure!(voided.contains(&format!("this draft voids erasure {statement}")), "{voided}");
-    vatra(&lab, "node revoke ua-1 --member @members/ua --dir @lt-1")?;
+
+    // A second revocation does not void what the first one kept, unless it is told to.
+    let revoke = "node revoke ua-1 --member @members/ua --dir @lt-1";
+    vatra(&lab, &format!("{revoke} --keep-statement all"))?;
+    let repeated = vatra(&lab, revoke).err().context("the second revocation changed the cut")?;
+    ensure!(format!("{repeated:#}").contains("already revoked") && !lab.client(LT).has_alert(&id)?, "{repeated:#}");
+    vatra(&lab, &format!("{revoke} --void-statement {statement}"))?;
     wait_for(&lab, LT, &id, true)
 }

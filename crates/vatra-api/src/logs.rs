@@ -45,7 +45,7 @@ pub struct LogHead {
     pub last: Option<LogEntry>,
     /// Sequence number from which a cut has ended the log.
     pub ended: Option<u64>,
-    /// For a forked log, the last entry that the branches reach without a gap.
+    /// For a forked or ended log, the last entry that is stored beyond that point without a gap.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_stray: Option<LogEntry>,
     /// The valid erasures and checkpoints in the log.

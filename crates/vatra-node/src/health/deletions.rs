@@ -16,6 +16,8 @@ use crate::runtime::names::name_of;
 pub(crate) struct DeletionFacts {
     /// Deletions that wait for a revocation, a peer or a confirmation.
     pub open: OpenDeletions,
+    /// The members that can still confirm a deletion.
+    pub full_members: Vec<MemberCode>,
     /// Number of invalid statements since the node started, for each reason that has occurred.
     pub invalid: Vec<(&'static str, u64)>,
 }
@@ -59,10 +61,15 @@ pub(super) fn check(facts: &DeletionFacts, own: MemberCode, findings: &mut Findi
             "{entries} entries of {member} were deleted under a statement that is now void, and no peer has supplied \
              them yet"
         );
-        let operator = if *member == own { "run".to_owned() } else { format!("ask {member} to run") };
+        let last_resort = if *member == own {
+            "run `vatra erase confirm`".to_owned()
+        } else if facts.full_members.contains(member) {
+            format!("ask {member} to run `vatra erase confirm`")
+        } else {
+            format!("the gap remains, because {member} is no longer a full member and cannot confirm the deletion")
+        };
         let remedy = format!(
-            "connect a node that still has them, or import an older bundle; if no copy survives, {operator} `vatra \
-             erase confirm`"
+            "connect a node that still has them, or import an older bundle; if no copy survives, {last_resort}"
         );
         findings.add(finding(Warning, "deleted-entries-missing", message, remedy).about(member));
     }

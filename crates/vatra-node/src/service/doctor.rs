@@ -115,6 +115,7 @@ impl NodeService {
                 has_erased_pages: false,
                 deletions: health::deletions::DeletionFacts {
                     open: health::deletions::open_deletions(&shared.views.origins, &trust),
+                    full_members: trust.charter().current().full_members().map(|member| member.code).collect(),
                     invalid: shared.metrics.invalid_statement_counts(),
                 },
                 is_unconfirmed: incarnations.is_unconfirmed,

@@ -84,7 +84,9 @@ fn head(
         Ok(LogEntry { seq, hash })
     });
     let last = last.transpose()?;
-    let reached_fork = status.forked.filter(|fork_seq| *fork_seq == status.head.height);
+    // A member cut needs the entries past the end too, in case it makes a unilateral revocation lapse.
+    let ended = views.origins.end_of(&status.log).map(|end| end.height());
+    let reached_fork = status.forked.or(ended).filter(|seq| *seq == status.head.height);
     let last_stray =
         reached_fork.map(|fork_seq| last_stray(&views.reader, status.log, fork_seq)).transpose()?.flatten();
     Ok(Some(LogHead {
@@ -96,7 +98,7 @@ fn head(
         incarnation: descriptor.incarnation,
         entries: status.head.height,
         last,
-        ended: views.origins.end_of(&status.log).map(|end| end.height()),
+        ended,
         last_stray: last_stray.map(|(seq, hash)| LogEntry { seq, hash }),
         statements,
         contents: query.count_from.map(|(log, from)| count_contents(views, log, from)).transpose()?,

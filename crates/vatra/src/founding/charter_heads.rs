@@ -8,7 +8,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use serde::{Deserialize, Serialize};
 use vatra_model::certificate::SignedCertificate;
-use vatra_model::charter::{Charter, CharterEpoch, Cut, MemberCut, Writer};
+use vatra_model::charter::{Charter, CharterEpoch, Cut, MemberCut, Revocation, Writer};
 use vatra_model::{ChangeId, EntryHash, LogId, Seq};
 use vatra_node::config::decode_certificate;
 use vatra_node::maintenance::StoredHead;
@@ -86,22 +86,33 @@ impl NodeHeads {
 
 /// Returns the member cuts that `next` requires. Each keeps everything that `nodes` records of the member.
 ///
-/// If only a member's root key is replaced, its admitted nodes remain trusted, unless `next` revokes them.
+/// If only a member's root key is replaced, its certified nodes remain trusted, unless an epoch or `next` revokes them.
+/// Unilateral revocations that `next` omits are ignored, because they lapse with the root key.
 pub(super) fn member_cuts(previous: &Charter, next: &CharterEpoch, nodes: &[NodeHeads]) -> Vec<MemberCut> {
+    let earlier = previous.epochs().iter().flat_map(|signed| &signed.epoch().revocations);
+    let revocations: Vec<&Revocation> = earlier.chain(&next.revocations).collect();
     let cut_of = |member| {
         let nodes = nodes.iter().filter(|node| node.certificate.certificate().member == member);
-        let is_revoked = |signed: &SignedCertificate| {
-            let key = signed.certificate().key;
-            next.revocations.iter().any(|revoked| [(key, None), (key, Some(member))].contains(&revoked.scope()))
+        let cuts_of = |signed: &SignedCertificate| {
+            let scopes = [None, Some(member)].map(|only_of| (signed.certificate().key, only_of));
+            revocations
+                .iter()
+                .filter(|revoked| scopes.contains(&revoked.scope()))
+                .map(|revoked| &revoked.cut)
+                .collect::<Vec<_>>()
         };
         let is_trusted = |signed: &&SignedCertificate| {
-            next.may_trust_nodes(previous.current(), member) && previous.admit(signed).is_ok() && !is_revoked(signed)
+            next.may_trust_nodes(previous.current(), member)
+                && previous.admit_in_term(signed, previous.term(member)).is_ok()
+                && cuts_of(signed).is_empty()
         };
         let trusted: Vec<_> = nodes.clone().map(|node| &node.certificate).filter(is_trusted).cloned().collect();
         let mut cut = Cut::default();
         for node in nodes {
             if trusted.iter().all(|signed| signed.certificate().key != node.certificate.certificate().key) {
-                cut.append(&node.cut);
+                let mut kept = node.cut.clone();
+                cuts_of(&node.certificate).into_iter().for_each(|revoked| kept.intersect(revoked));
+                cut.append(&kept);
             }
         }
         MemberCut { member, trusted, cut }

@@ -26,6 +26,7 @@ pub(super) struct ListedLog {
 pub(super) struct ListedHead {
     pub(super) log: LogId,
     pub(super) last: Option<ListedEntry>,
+    pub(super) ended: Option<u64>,
     pub(super) last_stray: Option<ListedEntry>,
     pub(super) statements: Vec<ListedStatement>,
 }

@@ -133,6 +133,7 @@ impl Witness {
             let is_affected = is_revoked || epoch.cuts.iter().any(|cut| cut.member == writer.member);
             let Some(end) = next.log_end(writer, &id).filter(|_| is_affected) else { continue };
             let stored = log.highest().map_or(0, |last| last.seq.0.saturating_add(1));
+            let stored = stored.min(log.head.ended.unwrap_or(u64::MAX));
             if stored > end.height() {
                 *retracted.entry(writer.key).or_default() += stored - end.height();
                 let counted = api.get(&format!("/api/v1/logs?log={id}&from={}", end.height()))?;
@@ -144,6 +145,11 @@ impl Witness {
                 let location = ChangeRef { log: id, seq: statement.seq, index: 0, id: statement.id, key: None };
                 if next.is_statement_valid(writer, &location) {
                     review.statements.push(format!("{subject} remains valid"));
+                } else if statement.deleted {
+                    review.warnings.push(format!(
+                        "this draft voids {subject}, whose records are already deleted, which can leave a permanent gap \
+                         in the member's log; if the statement is genuine, create a new draft"
+                    ));
                 } else {
                     review.warnings.push(format!("this draft voids {subject}, which restores what it removed"));
                 }

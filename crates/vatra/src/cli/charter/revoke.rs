@@ -48,7 +48,7 @@ pub(in crate::cli) struct RevokedNode {
     /// Keep an erasure or checkpoint valid although its grace period has not ended. `all` keeps all of them.
     #[arg(long, value_name = "ID", value_parser = parse_statement)]
     keep_statement: Vec<StatementSelector>,
-    /// Void an erasure or checkpoint although the queried node has already deleted its records.
+    /// Void an erasure or checkpoint although its records are already deleted or an earlier revocation kept it.
     #[arg(long, value_name = "ID")]
     void_statement: Vec<ChangeId>,
 }
@@ -95,6 +95,8 @@ struct LogCutoff {
     log: LogId,
     last: Option<(Seq, EntryHash)>,
     statements: Vec<ListedStatement>,
+    /// Whether an earlier cut has ended the log, and so has kept `statements` deliberately.
+    is_ended: bool,
 }
 
 pub(super) fn run(args: &RevokeArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
@@ -140,7 +142,7 @@ pub(in crate::cli) fn plan_revocation(args: &RevokedNode, target: &Target) -> an
             )));
         }
     }
-    for LogCutoff { log, last, statements } in &plan.logs {
+    for LogCutoff { log, last, statements, is_ended } in &plan.logs {
         let Some((seq, hash)) = *last else { continue };
         // A thief may have signed a statement that is still in its grace period, so keeping it must be a decision.
         let is_kept = |statement: &&ListedStatement| {
@@ -148,6 +150,7 @@ pub(in crate::cli) fn plan_revocation(args: &RevokedNode, target: &Target) -> an
             statement.seq <= seq
                 && !args.void_statement.contains(&statement.id)
                 && (statement.deleted
+                    || *is_ended
                     || is_selected(StatementSelector::All)
                     || is_selected(StatementSelector::One(statement.id)))
         };
@@ -229,6 +232,7 @@ fn resolve_node(api: &Api, node: &str) -> anyhow::Result<RevocationPlan> {
     let held = Vec::from_iter(of_key.map(|head| LogCutoff {
         log: head.log,
         last: head.last.map(|last| (last.seq, last.hash)),
+        is_ended: head.ended.is_some(),
         statements: head.statements,
     }));
     let name = owner.as_ref().map(|(name, member)| format!("{name} of {member}"));
