@@ -2,15 +2,16 @@
 
 use chaos_tests::sim::{Federation, Setup, World};
 use serde_json::{Value, json};
-use vatra_model::change::Source;
+use vatra_model::change::{Source, Tombstone};
 use vatra_model::charter::{Quota, Retention};
 use vatra_model::draft::AlertPatch;
 use vatra_model::schema::enums::AlertStatus;
 use vatra_model::view::{AlertView, Summary};
-use vatra_model::{Audience, Op, Position, RecordId};
+use vatra_model::{Audience, Change, Class, Op, Position, RecordId};
 use vatra_node::core::ReaddressParams;
 use vatra_node::core::local::{LocalError, LocalOp};
 use vatra_projection::listing::Listing;
+use vatra_replica::Input;
 use vatra_stream::EventType;
 
 /// The owner's first node, the nodes of two other members, and the owner's second node.
@@ -322,4 +323,23 @@ fn imports_are_pruned_when_the_quota_admits_no_more_endings() {
     assert_eq!(state(&world, READER, records[0]), None);
     assert_eq!(import(&mut world, OWNER, 0), Err(LocalError::Tombstoned(AlertStatus::Resolved)));
     world.converge(10_000);
+}
+
+#[test]
+fn backdated_ending_is_not_pruned_before_its_key_can_be_revoked() {
+    let mut world = world(10, 1);
+    let records = [0, 1].map(|item| import(&mut world, OWNER, item).expect("the item is new"));
+    enable_pruning(&mut world);
+    world.run_for(2 * RETENTION_MS);
+    world.make_hostile(SIBLING, &[]);
+    world.skip(3_600_000);
+    world.jump_clock(SIBLING, -1_800_000);
+    end(&mut world, SIBLING, records[0], AlertStatus::Cancelled);
+    let tombstone = Tombstone { record: records[1], status: AlertStatus::Cancelled, erased: None, audience: None };
+    let changes = vec![Change::Tombstone(tombstone).encode()];
+    world.feed(SIBLING, Input::Publish { token: 0, readers: None, class: Class::Priority, changes });
+    world.run_for(RETENTION_MS * 3 / 4);
+    assert_eq!(records.map(|record| state(&world, READER, record)), [Some((AlertStatus::Cancelled, false)); 2]);
+    world.run_for(2 * RETENTION_MS);
+    assert_eq!(records.map(|record| state(&world, READER, record)), [None; 2], "pruning is only postponed");
 }

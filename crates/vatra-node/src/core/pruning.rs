@@ -5,11 +5,13 @@
 //! listed changes.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
 
 use vatra_model::change::Tombstone;
 use vatra_model::charter::Retention;
 use vatra_model::erasure::{DroppedChanges, Pruned, RANGES_MAX, STATEMENT_ITEMS_MAX, Statement};
+use vatra_model::limits::CLOCK_SKEW_FLAG_MS;
 use vatra_model::schema::enums::AlertStatus;
 use vatra_model::view::{AlertView, View};
 use vatra_model::{Change, LogId, MemberCode, MonoMs, Position, RecordId, Seq, WallMs, record_id};
@@ -65,6 +67,8 @@ struct PruneScan {
     member: MemberCode,
     /// Alerts that ended before this time are pruned.
     cutoff: WallMs,
+    /// The local times of arrival that count as recent. Later times come from a clock that has since been corrected.
+    recent: Range<WallMs>,
     /// For each log, the height that every member is known to have replicated.
     replicated_heights: BTreeMap<LogId, u64>,
     /// Members whose latest entries this node has not received yet.
@@ -171,10 +175,13 @@ impl NodeCore {
         // Use the earlier of our clock and the members' clocks, so that a clock that jumped ahead cannot prune active
         // alerts.
         let today = self.replica.federation_time(now).min(now.wall);
+        let period_ms = u64::from(retention.seconds) * 1_000;
+        let recent_ms = period_ms.min(trust.charter().current().grace_ms());
         PruneScan {
             views: self.views().clone(),
             member,
-            cutoff: WallMs(today.0.saturating_sub(u64::from(retention.seconds) * 1_000)),
+            cutoff: WallMs(today.0.saturating_sub(period_ms)),
+            recent: WallMs(today.0.saturating_sub(recent_ms))..now.wall.plus(CLOCK_SKEW_FLAG_MS),
             replicated_heights,
             behind: status.behind.iter().filter(|(_, lag)| lag.entries > 0).map(|(member, _)| *member).collect(),
             has_all_keys: trust.charter().sealing_keys(member).all(|key| self.projector.keys().contains(&key)),
@@ -252,17 +259,24 @@ pub(super) fn encode_checkpoints(epoch: u64, pruned: &Pruned) -> Vec<Vec<u8>> {
     ranges.chunks(STATEMENT_ITEMS_MAX).map(checkpoint).collect()
 }
 
-/// Returns the time of the last change of `alert` or of a response to it.
-///
-/// A change was made before it arrived here, so an author whose clock is ahead cannot postpone pruning.
-fn changed_at(snapshot: &Snapshot, alert: &AlertView) -> anyhow::Result<WallMs> {
-    let responded = alert.responses.values().map(|response| response.modified_at);
-    let authored = responded.fold(alert.modified_at.to_ms(), WallMs::max);
-    let latest = snapshot.id(alert.id)?.map(|id| snapshot.stream_row(id.latest)).transpose()?.flatten();
-    Ok(latest.map_or(authored, |row| authored.min(row.received)))
-}
-
 impl PruneScan {
+    /// Returns whether the last change of `alert`, or of a response to it, is old enough for pruning.
+    ///
+    /// A change was made before it arrived here, so an author whose clock is ahead cannot postpone pruning. A recent
+    /// arrival postpones it, so that a stolen key can be revoked before this node acts on a backdated ending.
+    fn is_settled(&self, snapshot: &Snapshot, alert: &AlertView) -> anyhow::Result<bool> {
+        let responded = alert.responses.values().map(|response| response.modified_at);
+        let authored = responded.fold(alert.modified_at.to_ms(), WallMs::max);
+        let latest = snapshot.id(alert.id)?.map(|id| snapshot.stream_row(id.latest)).transpose()?.flatten();
+        let received = latest.map(|row| row.received);
+        let tombstone = match alert.end_reason {
+            Some(_) => self.views.tombstone_arrival(snapshot, alert.id, alert.owner)?,
+            None => None,
+        };
+        let is_recent = [received, tombstone].iter().flatten().any(|at| self.recent.contains(at));
+        Ok(!is_recent && received.map_or(authored, |at| authored.min(at)) < self.cutoff)
+    }
+
     fn scan_next_change(&mut self, snapshot: &Snapshot) {
         let Some((log, seq, index)) = self.remaining.pop() else { return };
         let seq = self.pruned.next_kept(log, seq);
@@ -350,8 +364,7 @@ impl PruneScan {
         let parts = match views.view(snapshot, record)? {
             Some(View::Alert(alert)) => {
                 let has_ended = alert.status != AlertStatus::Active && !alert.cancel_disputed;
-                let is_old =
-                    (has_ended || alert.expired_at(self.cutoff)) && changed_at(snapshot, &alert)? < self.cutoff;
+                let is_old = (has_ended || alert.expired_at(self.cutoff)) && self.is_settled(snapshot, &alert)?;
                 let may_lack_edit =
                     alert.writers.iter().any(|writer| self.behind.contains(writer)) || !(can_decrypt || has_ended);
                 if !is_old || may_lack_edit {

@@ -19,7 +19,8 @@ impl Round<'_> {
     /// Indexes the tombstone that is change `index` of `entry`.
     pub(super) fn add_tombstone(&mut self, entry: &DecodedEntry, index: u16, tombstone: Tombstone) {
         let record = tombstone.record;
-        self.out.commit.index.push((self.views.add_tombstone(record, entry, index), Some(Vec::new())));
+        let received = self.now.0.to_be_bytes().to_vec();
+        self.out.commit.index.push((self.views.add_tombstone(record, entry, index), Some(received)));
         self.tombstones.entry((record, entry.origin.member)).or_default().push(tombstone);
         self.review_tombstones(record);
     }

@@ -1,6 +1,7 @@
 //! Index of tombstones, and their effect on the views of imported alerts (ADR 0075).
 //!
-//! An index row only locates a tombstone. Its content is read from its entry, so sealing and revocation apply to it.
+//! An index row only locates a tombstone and dates its arrival. Its content is read from its entry, so sealing and
+//! revocation apply to it.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -8,7 +9,7 @@ use std::sync::atomic::Ordering;
 use vatra_model::change::Tombstone;
 use vatra_model::schema::enums::AlertStatus;
 use vatra_model::view::{EndReason, View};
-use vatra_model::{Change, LogId, MemberCode, RecordId, Seq};
+use vatra_model::{Change, LogId, MemberCode, RecordId, Seq, WallMs};
 use vatra_record::Record;
 use vatra_store::{ReadError, Snapshot};
 
@@ -95,6 +96,21 @@ impl Views {
             tombstones.retain(|(tombstone, entry)| tombstone.erased.is_none() || !is_cut(entry));
         }
         Ok(tombstones)
+    }
+
+    /// Returns the local time at which the latest tombstone that `owner` has written for `record` arrived.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read.
+    pub fn tombstone_arrival(
+        &self,
+        snapshot: &Snapshot,
+        record: RecordId,
+        owner: MemberCode,
+    ) -> Result<Option<WallMs>> {
+        let page = snapshot.index_with_prefix(&prefix(record, owner), None, TOMBSTONES_MAX)?;
+        let times = page.rows.iter().filter_map(|(_, value)| <[u8; 8]>::try_from(&value[..]).ok());
+        Ok(times.map(|time| WallMs(u64::from_be_bytes(time))).max())
     }
 
     /// Returns `view`, which was built from the stored changes of a record, ended by its tombstone if one applies.
