@@ -185,7 +185,9 @@ pub(crate) fn abbreviate(items: impl ExactSizeIterator<Item = String>) -> String
 /// Describes a grace period.
 pub(crate) fn describe_grace(seconds: Option<u32>) -> String {
     let time = format_period(seconds.unwrap_or(vatra_model::charter::GRACE_SECONDS_DEFAULT));
-    format!("erased and pruned records are deleted after a grace period of {time}")
+    let is_short = seconds.is_some_and(|seconds| seconds < 86_400);
+    let warning = if is_short { "; this is TOO SHORT to undo the erasures of a stolen key" } else { "" };
+    format!("erased and pruned records are deleted after a grace period of {time}{warning}")
 }
 
 fn format_period(seconds: u32) -> String {
