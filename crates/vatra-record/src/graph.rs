@@ -207,6 +207,14 @@ impl Graph {
         self.applied().filter_map(|node| node.label).max()
     }
 
+    /// Returns the label, if it would fall when other members removed their changes and only those of `member` and one
+    /// create remained.
+    pub(crate) fn label_set_by_others(&self, member: MemberCode) -> Option<Tlp> {
+        let own = self.applied().filter(|node| node.author == member).filter_map(|node| node.label).max();
+        let created = self.applied().filter(|node| node.is_create).filter_map(|node| node.label).min();
+        self.label().filter(|label| Some(*label) > own.max(created))
+    }
+
     /// Merges the status of the alert.
     ///
     /// A terminal status takes effect only if every change by a person that is concurrent with it also sets a terminal

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use thiserror::Error;
-use vatra_model::change::{Change, Create, Edit, Op, Seen, Source};
+use vatra_model::change::{Change, Create, Edit, Op, Seen, Source, TLP, Value};
 use vatra_model::draft::StoredPart;
 use vatra_model::limits::SECTION_WARNING_PERCENT;
 use vatra_model::schema::SectionSchema;
@@ -11,7 +11,7 @@ use vatra_model::view::View;
 use vatra_model::{Audience, ChangeId, Hlc, Incarnation, MemberCode, NodeKey, RecordId, SectionId};
 
 use crate::authority::{self, Identity, RejectReason};
-use crate::effect::ChangeKind;
+use crate::effect::{ChangeKind, assigned_label};
 use crate::graph::Write;
 use crate::project;
 use crate::section::{Section, SectionChange};
@@ -265,7 +265,7 @@ impl Record {
     /// Builds a person's edit of `section` that follows all changes of this record.
     ///
     /// The edit depends only on changes of the editor's own member, so it stays valid if another member removes its
-    /// changes.
+    /// changes. It repeats a label that another member has raised, so that its content keeps that label too.
     ///
     /// # Errors
     /// Returns the reason why the edit would be quarantined, so that the caller can avoid writing it.
@@ -275,8 +275,14 @@ impl Record {
         let (Some(identity), Some(state)) = (&self.identity, self.sections.get(&section)) else { return Ok(edit) };
         (edit.deps, edit.seen) =
             state.context_for_edit(editor, section == SectionId::Core && identity.writers.len() > 1);
+        let schema = SectionSchema::of(identity.kind, section);
+        if let Some(label) = state.graph.label_set_by_others(editor.member)
+            && assigned_label(schema, ChangeKind::Edit, &edit.ops) < Some(label)
+        {
+            edit.ops.push(Op::Set { field: TLP.to_owned(), value: Value::Text(label.to_string()) });
+        }
         let change = SectionChange::of_edit(editor.member, editor.node, Hlc::default(), edit.clone());
-        let fits = state.admits(SectionSchema::of(identity.kind, section), &change);
+        let fits = state.admits(schema, &change);
         if fits { Ok(edit) } else { Err(QuarantineReason::SectionFull) }
     }
 

@@ -59,8 +59,8 @@ impl NodeCore {
                     return self.existing_receipt(snapshot, record, id.latest).map(Outcome::Unchanged);
                 }
                 let state = source_state_op(alert, state);
-                // Leave room in the change for the new state and the wall-clock time.
-                let spare_ops = CHANGE_OPS_MAX.saturating_sub(changes.ops.len() + 2);
+                // Leave room in the change for the new state, the label and the wall-clock time.
+                let spare_ops = CHANGE_OPS_MAX.saturating_sub(changes.ops.len() + 3);
                 changes.ops.extend(old_source_state_removals(alert).take(spare_ops));
                 changes.ops.push(state.clone());
                 let mut own = vec![changes.ops];

@@ -2,7 +2,7 @@
 
 use proptest::prelude::*;
 use vatra_model::change::{ActorId, Change, Op};
-use vatra_model::schema::enums::AlertStatus;
+use vatra_model::schema::enums::{AlertStatus, Tlp};
 use vatra_record::Record;
 
 use crate::support::*;
@@ -65,4 +65,14 @@ fn claim_to_have_seen_future_changes_has_no_lasting_effect() {
     write(&mut record, "UA", 1, vec![set("title", "Restored"), set("status", "cancelled")]);
     let view = alert(&record);
     assert_eq!((view.title.as_str(), view.status, view.conflicts.len()), ("Restored", AlertStatus::Cancelled, 0));
+}
+
+#[test]
+fn text_keeps_the_label_that_it_was_written_under() {
+    let first = create(1, 0, alert_ops());
+    let mut record = built(std::slice::from_ref(&first));
+    write(&mut record, "LT", 1, vec![set("tlp", "red")]);
+    let secret = write(&mut record, "UA", 2, vec![set("body", "Secret")]);
+    let view = alert(&built(&[first, secret]));
+    assert_eq!((view.tlp, view.body.as_deref()), (Tlp::Red, Some("Secret")));
 }
