@@ -79,6 +79,8 @@ pub(super) struct Timeline {
     /// The first date, last date and last position of recent ranges of assigned dates, in ascending order.
     assigned: VecDeque<(WallMs, WallMs, u64)>,
     withdrawn: BTreeMap<WallMs, Withdrawn>,
+    /// The last position whose date may have been served before any correction withdrew it.
+    served_to: Option<Position>,
     pub(super) corrections: Corrections,
 }
 
@@ -127,7 +129,9 @@ impl Timeline {
         }
         self.corrections.0.push_back(Correction { after: Position(self.position), to: now, served });
         (self.clock, self.date) = (now, now);
-        served_to
+        // A version that stayed ahead after an earlier correction is in no range of assigned dates any more.
+        self.served_to = self.served_to.max(served_to);
+        if served > now { self.served_to } else { served_to }
     }
 
     /// Returns a date to replace a withdrawn one.
