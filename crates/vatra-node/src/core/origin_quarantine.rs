@@ -178,7 +178,16 @@ impl NodeCore {
 
     /// Applies the site's `rules` from the next stream position on, even if the store is read-only. Returns whether
     /// they may differ from the previous ones.
-    pub(crate) fn set_quarantined(&mut self, rules: BTreeMap<QuarantinedOrigin, QuarantineRule>) -> bool {
+    pub(crate) fn set_quarantined(&mut self, mut rules: BTreeMap<QuarantinedOrigin, QuarantineRule>) -> bool {
+        // This node may have delivered more than the node that made the rule. An erasure removes a record's position,
+        // so only the heights can then show that its retraction must pass.
+        for (log, head) in &self.replica.frontier().0 {
+            let Some(writer) = self.views().origins.get(log) else { continue };
+            for (_, rule) in rules.iter_mut().filter(|(origin, _)| origin.includes(writer.member, writer.node)) {
+                let height = rule.heights.entry(*log).or_default();
+                *height = head.height.max(*height);
+            }
+        }
         self.replace_rules(rules, self.disk.next_position());
         self.backlog.origin_quarantine.is_unsaved
     }
