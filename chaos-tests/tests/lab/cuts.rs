@@ -154,7 +154,8 @@ fn removal_ends_alerts_and_contacts_and_readmission_does_not_revive_them() -> an
     let report_of = |reports: &[Value]| reports.iter().find(|report| report.to_string().contains(&own)).cloned();
     let (before, after) = report_of(&reports).zip(report_of(&taxii(&lab)?)).context("no TAXII report")?;
     ensure!(after["revoked"] == true && text(&after, "modified") > text(&before, "modified"), "{before} {after}");
-    ensure!(lab.client(UA).get(&format!("/feeds/cap/{own}.xml"))?.text.contains("<msgType>Cancel</msgType>"));
+    let cap = lab.client(UA).get(&format!("/feeds/cap/{own}.xml"))?.text;
+    ensure!(cap.contains("<msgType>Cancel</msgType>") && cap.contains("<references>"), "no new revision: {cap}");
     ensure!(!lab.client(UA).get("/feeds/roster.vcf")?.text.contains("Duty desk"));
     lab.node_mut(UA).stop()?;
     vatra(&lab, "fsck --dir @ua-1")?;

@@ -160,6 +160,11 @@ fn read(
         let earliest = history.revisions.last().map_or(WallMs(0), |last| last.plus(1_000));
         history.revisions.push(earliest.max(WallMs(row.received.0 / 1_000 * 1_000)));
     }
+    // An ending that no change made has no row of its own, but feed consumers fetch only newer revisions.
+    if view.as_ref().and_then(View::as_alert).is_some_and(|alert| alert.end_reason.is_some()) {
+        let earliest = history.revisions.last().map_or(WallMs(0), |last| last.plus(1_000));
+        history.revisions.push(earliest.max(WallMs(listed.modified.0.div_ceil(1_000) * 1_000)));
+    }
     // This fails if the record's sealing key is unavailable, so that such a record is not mistaken for a retracted one.
     if rows.len() > 1 || view.is_none() {
         history.removed = elements_ever_visible(views, &snapshot, &rows, clearance)?;
