@@ -42,7 +42,7 @@ fn report(subject: &str, (used, limit): (u64, u64), is_own: bool, is_blocked: bo
     }
     let usage = format!("{subject} uses {} of its storage quota of {}", format_bytes(used), format_bytes(limit));
     let remedy = "raise the quota with `vatra charter quota`, or set a retention period with `vatra charter retention`; \
-         if a stolen key wrote the entries, revoke it with `vatra node revoke`";
+         if a stolen key wrote the entries, void them with `vatra node revoke --keep LOG:SEQ`";
     let found = if used < limit {
         finding(IssueSeverity::Warning, "quota-low", format!("{usage} ({} %)", used * 100 / limit), remedy)
     } else if is_blocked {
@@ -50,7 +50,9 @@ fn report(subject: &str, (used, limit): (u64, u64), is_own: bool, is_blocked: bo
         finding(IssueSeverity::Critical, "quota-reached", message, remedy)
     } else {
         let severity = if is_own { IssueSeverity::Critical } else { IssueSeverity::Warning };
-        let message = format!("{usage}, so it can publish only flash alerts, responses and cancellations");
+        let message = format!(
+            "{usage}, so it can publish only flash alerts, responses and cancellations, until their reserve is used too"
+        );
         finding(severity, "quota-reached", message, remedy)
     };
     findings.add(found.about(subject));
