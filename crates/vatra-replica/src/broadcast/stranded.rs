@@ -158,11 +158,15 @@ fn send_log(now: Now, log: LogId, logs: &Logs, peers: &mut Peers, effects: &mut 
         let (more, last) = others.fold((1_u64, from), |(count, _), seq| (count + 1, seq));
         is_more |= seqs.next().is_some();
         let to = last.saturating_add(1);
+        let want = Want { request: UNSOLICITED, log, from, to, classes: WantClasses::All, budget: BUDGET_MAX };
+        // The entries are sent only once, so the peer must be able to accept those whose changes are deleted. Lanes are
+        // not ordered relative to each other, so the entries wait for the next round.
+        if peer.send_statements(*key, state, &want, ENTRIES_PER_ROUND, effects) {
+            is_more = true;
+            continue;
+        }
         // Add only the entries just sent, so that later arrivals below `next` show up as a mismatch.
         peer.stranded_progress.insert(log, StrandedProgress { next: to, count: progress.count + more, ..progress });
-        let want = Want { request: UNSOLICITED, log, from, to, classes: WantClasses::All, budget: BUDGET_MAX };
-        // These entries are sent only once, so the peer must be able to accept those whose changes are deleted.
-        peer.send_statements(*key, state, &want, ENTRIES_PER_ROUND, effects);
         effects.push(Effect::Serve { peer: *key, want });
         is_sent = true;
     }

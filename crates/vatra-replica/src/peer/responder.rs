@@ -17,7 +17,7 @@ const STATEMENTS_AHEAD_MAX: usize = 4;
 
 impl Peer {
     /// Sends up to `count_max` of the erasure and pruning statements that this peer, whose key is `key`, needs to accept
-    /// the range `want` of the log `state`. Each is sent once per link.
+    /// the range `want` of the log `state`. Each is sent once per link. Returns whether any was sent.
     pub(crate) fn send_statements(
         &mut self,
         key: NodeKey,
@@ -25,7 +25,8 @@ impl Peer {
         want: &Want,
         count_max: usize,
         effects: &mut Vec<Effect>,
-    ) {
+    ) -> bool {
+        let effects_before = effects.len();
         let needed = state.removals.needed_for(want.log, want.from, want.to).map(|by| (by.log, by.seq.0));
         let is_missing =
             |(log, seq): &(_, u64)| self.heights.of(log) <= *seq && self.outgoing.statements.insert((*log, *seq));
@@ -40,6 +41,7 @@ impl Peer {
             };
             effects.push(Effect::Serve { peer: key, want });
         }
+        effects.len() > effects_before
     }
 }
 
