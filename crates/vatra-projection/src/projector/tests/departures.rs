@@ -43,7 +43,7 @@ fn removal_ends_active_alerts_once_and_keeps_digest() {
     let shared_id = record_id(member(UA), &shared);
     let creates = (0..12).map(create).chain([shared]).map(Change::Create);
     let first = fixture.entry(UA, &Vec::from_iter(creates));
-    let resolved = fixture.entry(UA, &[edit(id(0), SectionId::Core, Vec::new(), text("status", "resolved"))]);
+    let resolved = fixture.entry(UA, &[edit(id(0), SectionId::Core, vec![id_of(&first)], text("status", "resolved"))]);
     let late = fixture.entry(UA, &[Change::Create(create(30))]);
     let removed = amended(&founding(), &resolved, remove_ua);
     fixture.ingest(vec![first.clone(), resolved.clone()]);
