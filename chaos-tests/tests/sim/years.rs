@@ -1,6 +1,7 @@
 //! A federation after years of audiences, rekeys, exercises and isolated restarts, with pruning off.
 //!
-//! The test suite runs a reduced size. `make sim-years` runs the full one.
+//! The test suite runs a reduced size. `make sim-years` runs the full one. Most of its time goes to the
+//! restarts, whose number `SIM_YEARS_RESTARTS` overrides.
 
 use std::collections::BTreeSet;
 
@@ -83,7 +84,10 @@ fn check_cursor(world: &World, issuer: usize, resolver: usize) -> usize {
 
 #[test]
 fn aged_federation_refuses_nothing_and_stays_small() {
-    let size = if std::env::var_os("SIM_YEARS_FULL").is_some() { FULL } else { REDUCED };
+    let mut size = if std::env::var_os("SIM_YEARS_FULL").is_some() { FULL } else { REDUCED };
+    if let Ok(restarts) = std::env::var("SIM_YEARS_RESTARTS") {
+        size.restarts = restarts.parse().expect("SIM_YEARS_RESTARTS is a number");
+    }
     let (members, nodes, started) = (size.members, 2 * size.members, std::time::Instant::now());
     let mut world = new_federation(members);
     let new_traffic = idle_traffic(&mut world);

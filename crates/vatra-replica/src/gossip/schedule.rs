@@ -32,8 +32,10 @@ const REFRESH_METERED_MS: u64 = 600_000;
 const REFRESH_BYTES_PER_S: u64 = 512;
 /// Delay before a changed round-trip time is advertised, in milliseconds.
 const RTT_UPDATE_MS: u64 = 5_000;
-/// Minimum number of unchanged logs that a beacon lists. With more nodes than this, it lists one log per node.
+/// Minimum number of unchanged logs that a busy node's beacon lists. With more nodes than this, it lists one log per node.
 const WINDOW_LOGS_MIN: u64 = 8;
+/// Number of logs that a beacon lists while no log changes, unless all of them fit in the smallest window.
+const IDLE_WINDOW_LOGS: usize = 4;
 /// Maximum number of changed logs that a beacon lists.
 const CHANGED_LOGS_MAX: usize = 256;
 
@@ -237,6 +239,9 @@ impl Gossiper<'_> {
         let all = || frontier.0.iter().map(height);
         let changed = all().filter(|(log, height)| schedule.advertised_heights.get(log) != Some(height));
         let mut listed: BTreeMap<LogId, u64> = changed.take(CHANGED_LOGS_MAX).collect();
+        // Idle nodes have equal frontiers, from which they already know each other's heights.
+        let is_idle = listed.is_empty() && frontier.0.len() as u64 > WINDOW_LOGS_MIN;
+        let window = if is_idle { IDLE_WINDOW_LOGS } else { window };
         let start = schedule.window_start.unwrap_or(LogId([0; 16]));
         let mut rotation = frontier.0.range(start..).map(height).chain(all());
         listed.extend(rotation.by_ref().take(window));

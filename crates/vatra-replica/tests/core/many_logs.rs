@@ -67,10 +67,10 @@ fn idle_beacons_are_small_and_rotate_through_all_logs() {
     node.greet(1, &Frontier::default());
     node.run_for(130_000);
     let mut listed = BTreeSet::new();
-    for message in sent(node.run_for(7 * 60_000)) {
+    for message in sent(node.run_for(14 * 60_000)) {
         if let Message::Beacon(signed) = message {
             let heights = signed.beacon().expect("valid beacon").heights;
-            assert_eq!(heights.len(), 8);
+            assert_eq!(heights.len(), 4);
             listed.extend(heights);
         }
     }
