@@ -271,7 +271,7 @@ fn revocation_voids_pending_erasure_unless_it_is_kept() -> anyhow::Result<()> {
     let voided = vatra(&lab, "charter revoke @draft ua-1 --dir @lt-1")?.stderr;
     ensure!(voided.contains(&format!("this draft voids erasure {statement}")), "{voided}");
 
-    // A second revocation does not void what the first one kept, unless it is told to.
+    // A second revocation does not void what the first one kept, unless that is requested.
     let revoke = "node revoke ua-1 --member @members/ua --dir @lt-1";
     vatra(&lab, &format!("{revoke} --keep-statement all"))?;
     let repeated = vatra(&lab, revoke).err().context("the second revocation changed the cut")?;

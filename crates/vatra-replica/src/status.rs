@@ -323,7 +323,7 @@ impl Replica {
         heights
     }
 
-    /// Returns the median of the members' wall clocks, with one vote for each member that has been heard from.
+    /// Returns the median of the members' wall clocks, with one vote for each member whose clock is known.
     ///
     /// A member's vote is the median of its nodes' clocks, including this node's. Ties resolve to the earlier time, so
     /// the result is ahead only if the clocks of most members are.

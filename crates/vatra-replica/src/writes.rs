@@ -251,7 +251,7 @@ impl Replica {
             self.stranded.resend(now, log, &mut self.peers);
         }
         if seq.0 < height {
-            // A peer that asked for this entry got an empty response, and no longer trusts the height that it had heard.
+            // A peer that asked for this entry got an empty response, and no longer trusts the announced height.
             self.announce_logs(now, &[log]);
         }
         effects.push(Effect::Event(Event::Repaired { log, seq }));

@@ -141,7 +141,7 @@ impl Beacons {
         true
     }
 
-    /// Forgets what is known of a node if `beacon` was signed after the node was last heard, but would be rejected as old.
+    /// Forgets what is known of a node if `beacon` was signed after its last known message, but would be rejected as old.
     ///
     /// Start times and initial counters come from the node's clock. Without this, a beacon from a clock that was ahead
     /// would outrank all later ones.
