@@ -63,6 +63,25 @@ impl Simulation {
         }
     }
 
+    /// Installs the newest charter on those of `nodes` that reject a certificate from a new root key.
+    ///
+    /// They cannot learn the epoch from the node that has this certificate, so their operators must install it.
+    pub(super) fn admit_new_roots(&mut self, nodes: &[usize]) {
+        if self.world.tally.fault_count("replaced_roots") == 0 {
+            return;
+        }
+        for &node in nodes {
+            let Some(replica) = self.world.nodes[node].replica() else { continue };
+            let is_rejected = |peer: &usize| {
+                let certificate = &self.world.nodes[*peer].site.certificate;
+                self.members[*peer] && replica.trust().charter().admit(certificate).is_err()
+            };
+            if nodes.iter().any(is_rejected) {
+                self.world.install_charter(node);
+            }
+        }
+    }
+
     /// Rotates the key of an honest node.
     pub(super) fn rotate_key(&mut self, node: usize) {
         if self.members[node] && self.world.is_honest(node) && !self.world.rotate_key(node) {

@@ -261,6 +261,7 @@ impl Simulation {
                 self.count_acts(node);
             }
         }
+        self.admit_new_roots(nodes);
     }
 
     fn check(&mut self, nodes: &[usize], within: Option<Between<Span>>) {
