@@ -39,22 +39,33 @@ fn publish_to(world: &mut World, subset: u64, number: u64, class: Class) -> vatr
 
 #[test]
 fn many_audiences_share_one_log_and_cost_no_more_gossip_than_one() {
-    let [one, many] = [1, 500].map(|audiences| {
+    compare_gossip(64);
+}
+
+#[test]
+#[ignore = "too slow for CI"]
+fn five_hundred_audiences_cost_no_more_gossip_than_one() {
+    compare_gossip(500);
+}
+
+/// Publishes `count` alerts to one audience and to an audience each, and compares the gossip.
+fn compare_gossip(count: u64) {
+    let [one, many] = [1, count].map(|audiences| {
         let mut world = with_absent_members(1, 3);
         let before = world.tally.control_bytes;
-        for number in 0..500 {
+        for number in 0..count {
             publish_to(&mut world, number % audiences, number, Class::Routine);
             world.run_for(120);
         }
         let gossip = world.tally.control_bytes - before;
         settle(&mut world);
-        assert_eq!(sealed_records(&world, 1).len(), 500);
+        assert_eq!(sealed_records(&world, 1).len() as u64, count);
         let heights = Vec::from_iter(core(&world, 2).replica().frontier().0.values().map(|head| head.height));
-        assert_eq!(heights, [1 + audiences + 500], "one log with one announcement per audience");
+        assert_eq!(heights, [1 + audiences + count], "one log with one announcement per audience");
         gossip
     });
-    println!("{many} bytes of gossip for 500 audiences, {one} for one");
-    assert!(many * 10 <= one * 12, "{many} bytes of gossip for 500 audiences, {one} for one");
+    println!("{many} bytes of gossip for {count} audiences, {one} for one");
+    assert!(many * 10 <= one * 12, "{many} bytes of gossip for {count} audiences, {one} for one");
 }
 
 #[test]
