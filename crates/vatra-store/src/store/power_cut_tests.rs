@@ -16,6 +16,7 @@ use crate::testing::record;
 
 const CHILD_DIR: &str = "VATRA_STORE_TEST_RECORDED_DIR";
 const CHILD_ENGINE: &str = "VATRA_STORE_TEST_RECORDED_ENGINE";
+const CHILD_ACKNOWLEDGED: &str = "VATRA_STORE_TEST_ACKNOWLEDGED";
 const COMMITS: u64 = 50;
 const PAGE_BYTES: usize = 4096;
 
@@ -36,6 +37,17 @@ fn child_process_records_commits() {
         }
         std::fs::write(dir.join("acknowledged"), (seq + 1).to_string()).unwrap();
     }
+}
+
+/// The child process that verifies a crash image. Does nothing when run as an ordinary test.
+#[test]
+fn child_process_verifies_image() {
+    let [Ok(dir), Ok(engine), Ok(acknowledged)] = [CHILD_DIR, CHILD_ENGINE, CHILD_ACKNOWLEDGED].map(std::env::var)
+    else {
+        return;
+    };
+    let store = open(&Path::new(&dir).join("store"), engine.parse().unwrap()).unwrap();
+    assert_intact(&store, acknowledged.parse().unwrap());
 }
 
 #[derive(Debug)]
@@ -191,6 +203,8 @@ fn write_crash_image(dir: &Path, files: BTreeMap<PathBuf, FileState>, rng: &mut 
 }
 
 /// Simulates a power failure after `events`, opens the store and verifies it.
+///
+/// Verification runs in a child process, because an engine can abort on the files of a disk that ignores fsync.
 fn check_power_cut(
     events: &[Event],
     engine: EngineKind,
@@ -200,9 +214,19 @@ fn check_power_cut(
     let (files, acknowledged) = replay(events, obey_sync);
     let dir = tempfile::tempdir().unwrap();
     write_crash_image(dir.path(), files, rng);
-    let store = open(&dir.path().join("store"), engine).map_err(|error| error.to_string())?;
-    let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| assert_intact(&store, acknowledged)));
-    result.map(|_| ()).map_err(|_| format!("store is inconsistent after {acknowledged} acknowledged commits"))
+    let output = Command::new(std::env::current_exe().unwrap())
+        .args(["--exact", "store::power_cut_tests::child_process_verifies_image", "--nocapture"])
+        .env(CHILD_DIR, dir.path())
+        .env(CHILD_ENGINE, engine.name())
+        .env(CHILD_ACKNOWLEDGED, acknowledged.to_string())
+        .env("RUST_BACKTRACE", "0")
+        .output()
+        .unwrap();
+    if output.status.success() {
+        return Ok(());
+    }
+    let details = String::from_utf8_lossy(&output.stderr);
+    Err(format!("store is inconsistent after {acknowledged} acknowledged commits: {details}"))
 }
 
 #[test]
