@@ -48,20 +48,21 @@ fn five_hundred_audiences_cost_no_more_gossip_than_one() {
     compare_gossip(500);
 }
 
-/// Publishes `count` alerts to one audience and to an audience each, and compares the gossip.
+/// Publishes two alerts per second, twice to each of `count` audiences, and compares the gossip with that of the same
+/// alerts sent to one audience.
 fn compare_gossip(count: u64) {
     let [one, many] = [1, count].map(|audiences| {
         let mut world = with_absent_members(1, 3);
         let before = world.tally.control_bytes;
-        for number in 0..count {
+        for number in 0..2 * count {
             publish_to(&mut world, number % audiences, number, Class::Routine);
-            world.run_for(120);
+            world.run_for(500);
         }
         let gossip = world.tally.control_bytes - before;
         settle(&mut world);
-        assert_eq!(sealed_records(&world, 1).len() as u64, count);
+        assert_eq!(sealed_records(&world, 1).len() as u64, 2 * count);
         let heights = Vec::from_iter(core(&world, 2).replica().frontier().0.values().map(|head| head.height));
-        assert_eq!(heights, [1 + audiences + count], "one log with one announcement per audience");
+        assert_eq!(heights, [1 + audiences + 2 * count], "one log with one announcement per audience");
         gossip
     });
     println!("{many} bytes of gossip for {count} audiences, {one} for one");
