@@ -185,10 +185,12 @@ impl FailingCalls {
         strace.args(["-f", "-qq", "-o", "/dev/null", "-e", &format!("trace={calls}")]);
         strace.args(["-e", &format!("inject={calls}:error=EIO"), "-p", &pid.to_string()]);
         let mut strace = strace.stdin(Stdio::null()).stderr(Stdio::null()).spawn().context("strace")?;
-        let traced = format!("/proc/{pid}/status");
+        let tracer = format!("TracerPid:\t{}", strace.id());
         loop {
-            let status = std::fs::read_to_string(&traced)?;
-            if status.lines().any(|line| line == format!("TracerPid:\t{}", strace.id())) {
+            // strace attaches to one thread at a time. A thread whose status is unreadable has exited.
+            let threads = std::fs::read_dir(format!("/proc/{pid}/task"))?.flatten();
+            let mut statuses = threads.filter_map(|thread| std::fs::read_to_string(thread.path().join("status")).ok());
+            if statuses.all(|status| status.lines().any(|line| line == tracer)) {
                 return Ok(FailingCalls(strace));
             }
             ensure!(strace.try_wait()?.is_none(), "strace is not permitted to attach to another process");
