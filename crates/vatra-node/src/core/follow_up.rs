@@ -1,7 +1,7 @@
 //! Changes that a node writes in response to concurrent changes of its member's records.
 //!
-//! The node scans the follow-up index at startup and whenever a commit may have made one of its rows due. What is due is
-//! derived from the records alone, so a scan can be repeated, and several nodes of a member can act independently.
+//! The node scans the follow-up index at startup and whenever a commit may have made one of its rows due. The required
+//! writes depend only on the records, so a scan is idempotent, and several nodes of a member can act independently.
 
 use vatra_model::charter::QuotaTier;
 use vatra_model::schema::enums::AlertStatus;
