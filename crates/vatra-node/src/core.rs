@@ -47,6 +47,7 @@ use vatra_stream::StoredEvent;
 use self::backlog::Backlog;
 use self::calls::Calls;
 pub use self::disk::NodeDisk;
+pub use self::erasure::StaleStore;
 pub use self::imports::{ImportResult, LogInventory};
 use self::local::{CallOptions, LocalOp, LocalResult};
 pub use self::readdress::ReaddressParams;

@@ -25,8 +25,17 @@ use super::local::{LocalError, check_writer};
 pub(super) const STEP_INTERVAL_MS: u64 = 4;
 /// Number of removal steps that run before a stored statement is acknowledged. This is enough to remove most records.
 const IMMEDIATE_STEPS: usize = 4;
-/// Minimum and maximum interval between checks for changes that this member must erase, in milliseconds.
+/// Minimum and maximum interval between checks for changes that this member must erase, in milliseconds. It doubles
+/// after each check, and starts again with each new statement.
 const CHECK_INTERVAL_MS: (u64, u64) = (1_000, 60_000);
+
+/// Context of the error with which a node refuses to start from a restored store that it cannot write to.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+#[error(
+    "failed to remove records that were erased after this copy of the store was made; make the store writable, for \
+     example by freeing disk space, and start the node again"
+)]
+pub struct StaleStore;
 
 #[derive(Default)]
 pub(super) struct ErasureState {
@@ -36,6 +45,7 @@ pub(super) struct ErasureState {
     persisted: ErasureLedger,
     next_step: MonoMs,
     next_check: MonoMs,
+    check_interval_ms: u64,
 }
 
 pub(super) fn encode_statements(reason: &str, changes: &[(ChangeRef, RecordId)]) -> Vec<Vec<u8>> {
@@ -89,7 +99,6 @@ impl NodeCore {
     /// This includes erasures that appear only in the list next to the fence, as happens after an old store has been
     /// restored.
     pub(super) fn restore_erasures(&mut self, now: Now) -> anyhow::Result<()> {
-        const STALE_STORE: &str = "failed to remove records that were erased after this copy of the store was made";
         let stored = self.views().origins.erasure_ledger();
         let mut all = ErasureLedger::decode(&self.disk.fence.erasures())?;
         self.backlog.erasure.persisted = all.clone();
@@ -97,10 +106,10 @@ impl NodeCore {
         all.apply_charter(self.replica.trust().charter());
         if all != stored {
             let batch = Batch { removals: Some(all.clone()), hlc: self.projector.state.hlc, ..Batch::default() };
-            let projected = self.project_and_commit(now, &batch, 0, None).context(STALE_STORE)?;
+            let projected = self.project_and_commit(now, &batch, 0, None).context(StaleStore)?;
             self.publish(projected);
             while self.projector.has_removal_work() {
-                self.removal_step(now).context(STALE_STORE)?;
+                self.removal_step(now).context(StaleStore)?;
             }
         }
         // A full disk must not prevent startup. The backlog finishes the work once there is space.
@@ -118,6 +127,7 @@ impl NodeCore {
         self.refresh_own_erasures();
         self.count_grace_periods(now);
         self.backlog.erasure.next_check = self.backlog.erasure.next_check.min(now.mono.plus(CHECK_INTERVAL_MS.0));
+        self.backlog.erasure.check_interval_ms = 0;
         let _ = self.persist_erasure_list();
         for _ in 0..IMMEDIATE_STEPS {
             if !self.projector.is_erasing() || self.removal_step(now).is_err() {
@@ -180,7 +190,9 @@ impl NodeCore {
         {
             return Ok(());
         }
-        self.backlog.erasure.next_check = now.mono.plus(CHECK_INTERVAL_MS.1);
+        let state = &mut self.backlog.erasure;
+        state.check_interval_ms = (state.check_interval_ms * 2).clamp(CHECK_INTERVAL_MS.0, CHECK_INTERVAL_MS.1);
+        state.next_check = now.mono.plus(state.check_interval_ms);
         self.refresh_own_erasures();
         let views = self.views().clone();
         let (snapshot, forgotten, mut due) =
