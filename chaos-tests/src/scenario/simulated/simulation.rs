@@ -193,6 +193,7 @@ impl Simulation {
             Task::Restart { node, run } => {
                 if self.world.nodes[node].run == run {
                     self.start(node);
+                    self.retry_failed_start(node, run);
                 }
             }
             Task::Drift { fault_id, node, gain_us, remainder_us } => self.drift(fault_id, node, gain_us, remainder_us),

@@ -13,6 +13,9 @@ const QUIESCENCE_MS: u64 = 20_000;
 const QUIESCENCE_METERED_MS: u64 = 120_000;
 /// Maximum time for the mesh to become quiescent.
 const QUIESCENCE_WAIT_MS_MAX: u64 = 300_000;
+/// The same with metered links and retention. A member signs its checkpoint only when the heights of all others have
+/// reached it, which takes minutes for each metered hop.
+const QUIESCENCE_WAIT_PRUNING_MS_MAX: u64 = 900_000;
 /// Time allowed for in-flight frames to arrive.
 const DRAIN_MS: u64 = 5_000;
 /// Number of alerts written during the measurement.
@@ -53,10 +56,11 @@ impl Simulation {
         if writers.is_empty() || members.len() < 2 {
             return Err("the mesh has no writer or no second node");
         }
-        if !self.await_quiescence() {
-            let message =
-                format!("entries are still being sent {} s after convergence (R4)", QUIESCENCE_WAIT_MS_MAX / 1_000);
-            self.world.violation(message);
+        let is_metered = !r4_traffic::metered(&self.world).is_empty();
+        let is_pruning_slowly = is_metered && self.world.federation.charter().current().retention.is_some();
+        let wait_ms = if is_pruning_slowly { QUIESCENCE_WAIT_PRUNING_MS_MAX } else { QUIESCENCE_WAIT_MS_MAX };
+        if !self.await_quiescence(if is_metered { QUIESCENCE_METERED_MS } else { QUIESCENCE_MS }, wait_ms) {
+            self.world.violation(format!("entries are still being sent {} s after convergence (R4)", wait_ms / 1_000));
             return Err("the mesh did not become quiescent");
         }
         let before = self.world.tally.clone();
@@ -79,18 +83,16 @@ impl Simulation {
         Ok(Traffic { spread, idle_metered_bits })
     }
 
-    /// Runs until entry traffic has stopped. Returns `false` on timeout.
-    fn await_quiescence(&mut self) -> bool {
+    /// Runs until no entry has been sent for `quiet_ms`. Returns `false` after `wait_ms`.
+    fn await_quiescence(&mut self, quiet_ms: u64, wait_ms: u64) -> bool {
         let began = self.world.now_ms();
-        let is_metered = !r4_traffic::metered(&self.world).is_empty();
-        let quiet_ms = if is_metered { QUIESCENCE_METERED_MS } else { QUIESCENCE_MS };
         let (mut copies, mut since) = (self.world.tally.copies, began);
         while self.world.now_ms() - since < quiet_ms {
             self.run_for(1_000);
             if self.world.tally.copies != copies {
                 (copies, since) = (self.world.tally.copies, self.world.now_ms());
             }
-            if self.world.now_ms() - began > QUIESCENCE_WAIT_MS_MAX {
+            if self.world.now_ms() - began > wait_ms {
                 return false;
             }
         }

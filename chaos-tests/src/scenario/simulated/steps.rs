@@ -182,6 +182,15 @@ impl Simulation {
         }
     }
 
+    /// Schedules another start of `node` if it has just tried to start from `run` and failed.
+    pub(super) fn retry_failed_start(&mut self, node: usize, run: u64) {
+        const RESTART_DELAY_MS: u64 = 2_000;
+        let state = &self.world.nodes[node];
+        if state.core.is_none() && state.run != run {
+            self.schedule(self.world.now_ms() + RESTART_DELAY_MS, Task::Restart { node, run: state.run });
+        }
+    }
+
     /// Starts `node` if it is down and is a member.
     pub(super) fn start(&mut self, node: usize) {
         if !self.is_started(node) && self.members[node] {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt::Write;
 
-use vatra_model::LogId;
+use vatra_model::{EntryHash, Frontier, Head, LogId};
 
 use crate::sim::checks::o1_corruption;
 use crate::sim::checks::stored::{running, stored_set};
@@ -20,8 +20,18 @@ pub fn all_converged(world: &World) -> bool {
 }
 
 /// Returns whether the running honest nodes selected by `chosen` have converged, as defined by [`all_converged`].
+///
+/// A restored node keeps hiding what was erased, but cannot relay an erasure whose entry it has lost. The others may
+/// therefore show that record until they reach a node outside the subset.
 #[must_use]
 pub fn subset_converged(world: &World, chosen: impl Fn(usize) -> bool) -> bool {
+    let is_subset = (0..world.nodes.len()).any(|index| !chosen(index));
+    let restored = running(world).filter(|(index, _)| is_subset && chosen(*index));
+    let excused = BTreeSet::from_iter(restored.flat_map(|(_, node)| node.disk.durable().hidden_by_lost_statements()));
+    let stored_set = |disk| {
+        let (entries, forks, hidden) = stored_set(disk);
+        (entries, forks, &hidden - &excused)
+    };
     let mut first: Option<&Node> = None;
     for (_, node) in running(world).filter(|(index, _)| chosen(*index)) {
         let disk = node.disk.durable();
@@ -32,8 +42,8 @@ pub fn subset_converged(world: &World, chosen: impl Fn(usize) -> bool) -> bool {
             None => first = Some(node),
             Some(first) => {
                 let theirs = first.disk.durable();
-                let advertised = |node: &Node| node.replica().map(vatra_replica::Replica::frontier);
-                if theirs.frontier() != disk.frontier()
+                let advertised = |node: &Node| node.replica().map(|replica| comparable(node, replica.frontier()));
+                if comparable(first, theirs.frontier()) != comparable(node, disk.frontier())
                     || advertised(first) != advertised(node)
                     || stored_set(theirs) != stored_set(disk)
                 {
@@ -43,6 +53,21 @@ pub fn subset_converged(world: &World, chosen: impl Fn(usize) -> bool) -> bool {
         }
     }
     true
+}
+
+/// Moves the head of each log that has a gap to the first missing entry that is not pruned.
+///
+/// A height covers the pruned entries before a gap only at a node that received them before they were pruned.
+fn comparable(node: &Node, mut frontier: Frontier) -> Frontier {
+    let disk = node.disk.durable();
+    for (log, head) in &mut frontier.0 {
+        let missing = disk.next_kept(log, head.height);
+        let has_gap = disk.entries.range((*log, missing)..=(*log, u64::MAX)).next().is_some();
+        if has_gap && missing.checked_sub(1).is_some_and(|last| disk.is_pruned(log, last)) {
+            *head = Head { height: missing, head: EntryHash::ZERO };
+        }
+    }
+    frontier
 }
 
 /// Returns whether all running honest nodes store the same entries and forks for the logs of honest origins.
@@ -71,6 +96,9 @@ pub fn describe(world: &World) -> String {
         let (count, strays) = (disk.entries.len(), disk.strays.len());
         let _ =
             write!(text, "  node {index} {state}, {count} entries, {strays} strays, {} pending:", node.pending.len());
+        if !disk.hidden_changes().is_empty() {
+            let _ = write!(text, " {} changes hidden", disk.hidden_changes().len());
+        }
         if let Some((log, seq)) = node.disk.corrupt.first() {
             let _ = write!(text, " {} corrupt starting at {}/{seq}", node.disk.corrupt.len(), log.short());
         }

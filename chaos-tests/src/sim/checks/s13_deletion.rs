@@ -133,8 +133,11 @@ pub fn check(world: &World) -> Vec<String> {
             let is_stored =
                 disk.entry(*log, *seq, *hash).is_some_and(|entry| entry.changes().all(|(.., bytes)| bytes.is_some()));
             let is_invisible = world.setup.views && !alert.is_sealed && is_stored && node.oracle.view(record).is_none();
-            if disk.covers(log, *seq, *hash) && (is_invisible || disk.is_pruned(log, *seq)) {
-                violations.push(format!("node {index} hides the active alert {record}, which no client erased (S13)"));
+            // After an undetectable rollback, the pruned entry may be another one with the same sequence number.
+            let is_pruned = disk.is_pruned(log, *seq) && disk.hash(*log, *seq).is_none_or(|stored| stored == *hash);
+            if disk.covers(log, *seq, *hash) && (is_invisible || is_pruned) {
+                let subject = format!("the active alert {record} in entry {log}/{seq}");
+                violations.push(format!("node {index} hides {subject}, which no client erased (S13)"));
             }
         }
     }

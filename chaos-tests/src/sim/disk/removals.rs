@@ -36,6 +36,12 @@ impl Image {
         &self.removals.hidden
     }
 
+    /// Returns the changes that are hidden by an erasure whose own entry is not stored, as happens after a restore.
+    pub fn hidden_by_lost_statements(&self) -> impl Iterator<Item = ChangeId> {
+        let erased = self.removals.ledger.iter().flat_map(|(_, dropped)| &dropped.erased);
+        erased.filter(|(_, erased)| !self.has_seq(&erased.by.log, erased.by.seq.0)).map(|(change, _)| change.id)
+    }
+
     /// Returns whether a change of the entry with `hash` is or once was erased or pruned.
     #[must_use]
     pub fn was_hidden(&self, hash: &EntryHash) -> bool {
@@ -72,7 +78,7 @@ impl Image {
     }
 
     /// Returns the first sequence number of `log` at or after `seq` that is not pruned as a whole.
-    pub(super) fn next_kept(&self, log: &LogId, seq: u64) -> u64 {
+    pub(crate) fn next_kept(&self, log: &LogId, seq: u64) -> u64 {
         self.pruned_of(log).map_or(seq, |pruned| pruned.next_kept(*log, seq))
     }
 

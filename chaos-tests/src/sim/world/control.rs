@@ -1,6 +1,7 @@
 //! The test interface of a world: writes, link cuts, crashes, restarts, full disks, restores and convergence checks.
 
 use vatra_model::Class;
+use vatra_node::core::StaleStore;
 use vatra_node::core::local::LocalOp;
 use vatra_replica::Input;
 use vatra_store::ReadOnlyReason;
@@ -155,6 +156,11 @@ impl World {
         // Operators configure each node with the certificates of its direct peers.
         let linked = self.peers_of(node).into_iter().map(|peer| self.nodes[peer].site.certificate.clone()).collect();
         if let Err(error) = self.nodes[node].start(self.now_us, &self.setup, linked) {
+            // A restored store that cannot be written must not serve the records that were erased since. The node
+            // is started again later.
+            if error.is::<StaleStore>() && self.nodes[node].disk.is_full {
+                return;
+            }
             return self.violation(format!("node {node} failed to start: {error:#} (L4)"));
         }
         self.drop_corrupt(node);
