@@ -181,6 +181,55 @@ fn removal_ends_alerts_and_contacts_and_readmission_does_not_revive_them() -> an
     lab.wait_converged(&[UA, LT, PL], SECONDS_MAX).map(drop)
 }
 
+#[test]
+fn extended_cut_closes_gap_left_by_deletion_during_removal() -> anyhow::Result<()> {
+    let mut lab = Lab::running(&LabConfig::of(&["UA", "LT", "PL"]))?;
+    let (deleted, erased, kept) =
+        (publish(&lab, PL, &["PL"])?, publish(&lab, PL, &["PL"])?, publish(&lab, PL, &["PL"])?);
+    lab.wait_converged(&[UA, LT, PL], SECONDS_MAX)?;
+    vatra(&lab, "charter new --dir @ua-1 --out @draft")?;
+    vatra(&lab, "charter remove @draft PL")?;
+    sign(&lab, "@draft", &["ua", "lt"])?;
+    vatra(&lab, &format!("erase {deleted} --reason personal --now --member @members/pl --dir @pl-1"))?;
+    vatra(&lab, &format!("erase {erased} --reason personal --dir @pl-1"))?;
+    lab.wait_converged(&[UA, LT, PL], SECONDS_MAX)?;
+    lab.node_mut(PL).stop()?;
+    vatra(&lab, "charter verify @draft --dir @ua-1")?;
+
+    let wait_for_gap = |lab: &Lab, node: usize, is_reported: bool| {
+        lab.wait_until(SECONDS_MAX, &format!("gap at node {node}: {is_reported}"), || {
+            Ok(lab.client(node).get("/api/v1/doctor")?.text.contains("charter extend-cut") == is_reported)
+        })
+    };
+    for node in [UA, LT] {
+        wait_for(&lab, node, &erased, true)?;
+        wait_for_gap(&lab, node, true)?;
+    }
+    // A node with an empty store has never received the statements.
+    let (mesh, api) = lab.addresses(lab.len());
+    let location = format!("--dir @lt-9 --charter @ua-1/charter.vatra --mesh {mesh} --api {api}");
+    vatra(&lab, &format!("node init --member @members/lt --site new --node lt-9 {location}"))?;
+    let new = lab.adopt("lt-9", "LT", &lab.dir().join("lab/lt-9"))?;
+    lab.start(new)?;
+
+    vatra(&lab, "charter new --dir @ua-1 --out @extension")?;
+    ensure!(vatra(&lab, "charter extend-cut @extension LT --dir @ua-1").is_err());
+    let review = vatra(&lab, "charter extend-cut @extension PL --dir @ua-1")?;
+    ensure!(review.stdout.contains("THE CUT OF PL IS EXTENDED") && review.stderr.is_empty(), "{review:?}");
+    ensure!(review.stdout.matches("BECOMES VALID").count() == 2, "{review:?}");
+    sign(&lab, "@extension", &["ua", "lt"])?;
+    vatra(&lab, "charter verify @extension --dir @ua-1")?;
+    for node in [UA, LT, new] {
+        wait_for(&lab, node, &kept, true)?;
+        wait_for(&lab, node, &erased, false)?;
+        wait_for_gap(&lab, node, false)?;
+        ensure!(lab.client(node).alert(&kept)?["end_reason"] == "member_removed");
+    }
+    lab.wait_converged(&[UA, LT, new], SECONDS_MAX)?;
+    lab.node_mut(LT).stop()?;
+    vatra(&lab, "fsck --dir @lt-1").map(drop)
+}
+
 /// Imports into the node `index` one alert in each of `count` earlier incarnations of that node.
 fn import_incarnations(lab: &Lab, index: usize, count: u64) -> anyhow::Result<()> {
     let config = NodeConfig::load(lab.node(index).dir())?;

@@ -50,6 +50,8 @@ pub struct LogHead {
     pub last_stray: Option<LogEntry>,
     /// The valid erasures and checkpoints in the log.
     pub statements: Vec<LogStatement>,
+    /// The erasures and checkpoints in the log that have no effect, usually because a cut has voided them.
+    pub void_statements: Vec<LogStatement>,
     /// The changes that a cut before the entry `from` would void. Present only if `from` was given.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub contents: Option<LogContents>,

@@ -15,7 +15,7 @@ use crate::replica::Replica;
 
 use bisection::ForkBisections;
 use detector::HeaderLookup;
-pub(crate) use detector::PAIR;
+pub(crate) use detector::{PAIR, REOPENED_PAGE};
 use strays::StraySync;
 
 /// Pending fork checks, bisections and stray synchronisation.

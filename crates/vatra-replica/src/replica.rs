@@ -185,6 +185,7 @@ impl Replica {
             }
             Input::HeadersLoaded { log, from, count_max, headers, stray } => {
                 self.learn_end(log, (from, count_max), &headers);
+                self.adopt_stored(log, count_max, &headers);
                 self.fetcher().learn_expected(now, log, from, &headers, effects);
                 if count_max > 1 || self.forks.is_bisecting(&log) {
                     self.handle_loaded_headers(now, (log, from, count_max), &headers, stray.as_deref(), effects);

@@ -7,6 +7,7 @@ pub(crate) mod charter_changes;
 mod charter_draft;
 mod charter_file;
 mod charter_heads;
+mod draft_sections;
 mod lab;
 mod member;
 pub(crate) mod passphrase;

@@ -56,7 +56,7 @@ impl LogEnd {
 
     /// Returns whether `next`, the end under a later charter, makes entries valid that are past this end.
     ///
-    /// This happens if a unilateral revocation lapses, or if a rival epoch replaces the newest one.
+    /// This happens if a unilateral revocation lapses, an epoch extends a cut, or a rival epoch replaces the newest one.
     #[must_use]
     pub fn is_raised_by(&self, next: Option<LogEnd>) -> bool {
         next.is_none_or(|next| next.height() > self.height())

@@ -82,7 +82,8 @@ pub struct CharterEpoch {
     pub members: Vec<CharterMember>,
     /// Node keys that this epoch revokes, sorted by key and member. Revocations from earlier epochs remain in force.
     pub revocations: Vec<Revocation>,
-    /// One cut for each of the [members to cut](Self::members_to_cut), sorted by code. Earlier cuts remain in force.
+    /// One cut for each of the [members to cut](Self::members_to_cut), and any extensions of
+    /// [departure cuts](super::Charter::departure_cut), sorted by code. Other earlier cuts remain in force.
     pub cuts: Vec<MemberCut>,
     /// Named sets of members, which an audience can refer to as `@name`.
     pub groups: BTreeMap<String, Audience>,

@@ -44,6 +44,8 @@ pub(super) struct Term {
     is_full_member: bool,
     /// Index of the epoch whose cut ends the term.
     ended_by: Option<usize>,
+    /// Index of the last epoch that extends that cut.
+    extended_by: Option<usize>,
 }
 
 impl Incarnation {
@@ -127,9 +129,22 @@ impl Charter {
     /// Returns the member cut that ends the logs of `writer`: the first since their term that does not trust its key.
     #[must_use]
     pub fn member_cut(&self, writer: Writer) -> Option<&MemberCut> {
-        let ends = self.terms_of(writer.member).iter().skip(writer.term.into()).filter_map(|term| term.ended_by);
-        ends.filter_map(|index| self.epochs[index].epoch.cuts.iter().find(|cut| cut.member == writer.member))
+        let terms = self.terms_of(writer.member).iter().skip(writer.term.into());
+        terms
+            .filter_map(|term| self.cut_of_term(writer.member, term))
             .find(|cut| cut.trusted.iter().all(|node| node.certificate().key != writer.key))
+    }
+
+    /// Returns the cut with which `member` last lost its right to write, unless it is a full member again.
+    ///
+    /// The next epoch may extend this cut (ADR 0077).
+    #[must_use]
+    pub fn departure_cut(&self, member: MemberCode) -> Option<&MemberCut> {
+        self.cut_of_term(member, self.terms_of(member).iter().rfind(|term| term.is_full_member)?)
+    }
+
+    fn cut_of_term(&self, member: MemberCode, term: &Term) -> Option<&MemberCut> {
+        self.epochs[term.extended_by.or(term.ended_by)?].epoch.cuts.iter().find(|cut| cut.member == member)
     }
 
     /// Returns the end of a log of `writer`: the lowest end in any cut that applies, or `None` if none does.
@@ -184,14 +199,22 @@ impl Charter {
             .chain(is_observer.then_some(&NOTHING))
     }
 
-    /// Checks that `next` states exactly the cuts that its changes require, and trusts only admitted nodes.
+    /// Checks that `next` states the cuts that its changes require, that any other cut extends a departure cut, and that
+    /// only admitted nodes are trusted.
     pub(super) fn check_cuts(&self, next: &CharterEpoch) -> Result<(), CharterError> {
         let rule = |problem: String| Err(CharterError::Rule { epoch: next.epoch, problem });
-        if !next.cuts.iter().map(|cut| cut.member).eq(next.members_to_cut(self.current())) {
+        let required = next.members_to_cut(self.current());
+        let is_stated = |member: &MemberCode| next.cuts.iter().any(|cut| cut.member == *member);
+        if !required.iter().all(is_stated) || !next.cuts.is_sorted_by(|a, b| a.member < b.member) {
             return rule(
-                "there must be one cut for each member that is removed, demoted or given a new root key, and no other"
+                "there must be one cut, in code order, for each member that is removed, demoted or given a new root key"
                     .into(),
             );
+        }
+        for MemberCut { member, trusted, cut } in next.cuts.iter().filter(|cut| !required.contains(&cut.member)) {
+            if !trusted.is_empty() || self.departure_cut(*member).is_none_or(|earlier| !earlier.cut.is_within(cut)) {
+                return rule(format!("the cut of {member} does not extend a cut that removed or demoted it"));
+            }
         }
         for MemberCut { member, trusted, .. } in &next.cuts {
             if !trusted.is_empty() && !next.may_trust_nodes(self.current(), *member) {
@@ -211,10 +234,15 @@ impl Charter {
     pub(super) fn index_terms(&mut self) {
         let index = self.epochs.len() - 1;
         let epoch = &self.epochs[index].epoch;
+        let ended = index.checked_sub(1).map(|previous| epoch.members_to_cut(&self.epochs[previous].epoch));
         for cut in &epoch.cuts {
             let terms = self.terms.entry(cut.member).or_default();
-            terms.last_mut().into_iter().for_each(|term| term.ended_by = Some(index));
-            terms.push(Term { trusted: cut.trusted.clone(), ..Term::default() });
+            if ended.as_ref().is_some_and(|ended| ended.contains(&cut.member)) {
+                terms.last_mut().into_iter().for_each(|term| term.ended_by = Some(index));
+                terms.push(Term { trusted: cut.trusted.clone(), ..Term::default() });
+            } else if let Some(term) = terms.iter_mut().rfind(|term| term.is_full_member) {
+                term.extended_by = Some(index);
+            }
         }
         for member in &epoch.members {
             let terms = self.terms.entry(member.code).or_insert_with(|| vec![Term::default()]);

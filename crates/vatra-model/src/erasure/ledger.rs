@@ -194,6 +194,11 @@ impl ErasureLedger {
         self.of(member).statements.iter().filter(|(_, held)| !held.is_inactive)
     }
 
+    /// Returns the statements of `member` that have no effect, but that a later charter can make valid.
+    pub fn inactive_statements(&self, member: MemberCode) -> impl Iterator<Item = (&ChangeRef, &HeldStatement)> {
+        self.of(member).statements.iter().filter(|(_, held)| held.is_inactive)
+    }
+
     /// Returns the key that signed the statement of `member` at `by`, if the ledger has it.
     #[must_use]
     pub fn signer_of(&self, member: MemberCode, by: &ChangeRef) -> Option<NodeKey> {

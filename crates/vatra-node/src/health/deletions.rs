@@ -66,7 +66,7 @@ pub(super) fn check(facts: &DeletionFacts, own: MemberCode, findings: &mut Findi
         } else if facts.full_members.contains(member) {
             format!("ask {member} to run `vatra erase confirm`")
         } else {
-            format!("the gap remains, because {member} is no longer a full member and cannot confirm the deletion")
+            format!("the members sign an epoch drafted with `vatra charter extend-cut DRAFT {member}`")
         };
         let remedy = format!(
             "connect a node that still has them, or import an older bundle; if no copy survives, {last_resort}"

@@ -6,8 +6,8 @@ use anyhow::Context;
 use vatra_api::{LogStatement, StatementKind};
 use vatra_model::certificate::SignedCertificate;
 use vatra_model::charter::Cut;
-use vatra_model::erasure::{ErasureLedger, Statement};
-use vatra_model::{EntryHash, Incarnation, LogId, MemberCode, Seq};
+use vatra_model::erasure::{ChangeRef, HeldStatement, Statement};
+use vatra_model::{EntryHash, Incarnation, LogId, Seq};
 use vatra_projection::rows::stored_erasure_ledger;
 use vatra_projection::strays;
 use vatra_replica::AheadRow;
@@ -46,19 +46,22 @@ pub fn stored_heads(config: &NodeConfig) -> anyhow::Result<Option<Vec<StoredHead
         let next_kept = |seq| ledger.for_member(member).pruned.next_kept(log, seq);
         let last = last_before_gap(head.height, stored.ahead.iter().chain(&stored.strays), next_kept);
         let last = last.or(head.height.checked_sub(1).map(|seq| (Seq(seq), head.head)));
+        let kept = statements_by_log(ledger.statements(member)).remove(&log);
         let cut = Cut {
             logs: last.map(|last| (log, last)).into_iter().collect(),
-            statements: statements(&ledger, member).remove(&log).into_iter().flatten().map(|kept| kept.id).collect(),
+            statements: kept.into_iter().flatten().map(|kept| kept.id).collect(),
         };
         heads.push(StoredHead { certificate, incarnation: descriptor.incarnation, cut });
     }
     Ok(Some(heads))
 }
 
-/// Returns the valid erasures and checkpoints of `member` by log, in log order.
-pub(crate) fn statements(ledger: &ErasureLedger, member: MemberCode) -> BTreeMap<LogId, Vec<LogStatement>> {
+/// Groups the erasures and checkpoints among `statements` by log, keeping their order.
+pub(crate) fn statements_by_log<'l>(
+    statements: impl Iterator<Item = (&'l ChangeRef, &'l HeldStatement)>,
+) -> BTreeMap<LogId, Vec<LogStatement>> {
     let mut by_log: BTreeMap<LogId, Vec<LogStatement>> = BTreeMap::new();
-    for (by, held) in ledger.statements(member) {
+    for (by, held) in statements {
         let kind = match *held.statement {
             Statement::Erase { .. } => StatementKind::Erasure,
             Statement::Checkpoint { .. } => StatementKind::Checkpoint,

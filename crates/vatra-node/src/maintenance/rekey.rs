@@ -56,7 +56,7 @@ pub fn retire_key(config: &NodeConfig, is_forced: bool) -> anyhow::Result<Cut> {
     IncarnationRequest::Rekeyed.save(&mut commit);
     store.commit(&commit)?;
     let mut cut: Cut = logs.iter().filter_map(|log| last_entry(config, log)).collect();
-    let statements = super::heads::statements(&stored_erasure_ledger(&store.reader())?, config.member);
+    let statements = super::heads::statements_by_log(stored_erasure_ledger(&store.reader())?.statements(config.member));
     let own = statements.iter().filter(|(log, _)| cut.logs.contains_key(log)).flat_map(|(_, statements)| statements);
     cut.statements = own.map(|statement| statement.id).collect();
     Ok(cut)

@@ -1,11 +1,11 @@
 //! API queries for the height, last entry and statements of each stored log.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 
 use anyhow::Context;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use vatra_api::{LogContents, LogEntry, LogHead, LogStatement, LogsQuery, ServiceError, ServiceErrorKind};
+use vatra_api::{LogContents, LogEntry, LogHead, LogsQuery, ServiceError, ServiceErrorKind};
 use vatra_model::certificate::SignedCertificate;
 use vatra_model::fork::stray_log;
 use vatra_model::{Change, EntryHash, LogId, RecordKind, SectionId, Seq};
@@ -17,7 +17,7 @@ use vatra_projection::views::Views;
 use vatra_store::{PageLimits, ReadError};
 
 use super::{Inner, NodeService};
-use crate::maintenance::heads::{last_stray, statements};
+use crate::maintenance::heads::{last_stray, statements_by_log};
 
 /// Maximum number of entries whose changes one request counts, excluding strays.
 const COUNTED_ENTRIES_MAX: usize = 65_536;
@@ -44,10 +44,18 @@ impl NodeService {
             }
         }
         self.read(move |inner| {
-            let (ledger, mut by_member) = (inner.shared.views.origins.erasure_ledger(), BTreeMap::new());
+            let ledger = inner.shared.views.origins.erasure_ledger();
+            let members = BTreeSet::from_iter(requested.iter().map(|status| status.member));
+            let mut valid = statements_by_log(members.iter().flat_map(|member| ledger.statements(*member)));
+            let mut void = statements_by_log(members.iter().flat_map(|member| ledger.inactive_statements(*member)));
             let heads = requested.iter().filter_map(|status| {
-                let of_member = by_member.entry(status.member).or_insert_with(|| statements(&ledger, status.member));
-                head(inner, status, query, of_member.remove(&status.log).unwrap_or_default()).transpose()
+                let statements = valid.remove(&status.log).unwrap_or_default();
+                let void_statements = void.remove(&status.log).unwrap_or_default();
+                Some(head(inner, status, query).transpose()?.map(|head| LogHead {
+                    statements,
+                    void_statements,
+                    ..head
+                }))
             });
             heads.collect()
         })
@@ -55,13 +63,10 @@ impl NodeService {
     }
 }
 
-/// Describes one log and its last entry, or the requested entry. Returns `None` if nothing of the log is on disk yet.
-fn head(
-    inner: &Inner,
-    status: &LogStatus,
-    query: LogsQuery,
-    statements: Vec<LogStatement>,
-) -> anyhow::Result<Option<LogHead>> {
+/// Describes one log and its last entry, or the requested entry, without its statements.
+///
+/// Returns `None` if nothing of the log is on disk yet.
+fn head(inner: &Inner, status: &LogStatus, query: LogsQuery) -> anyhow::Result<Option<LogHead>> {
     let entry = query.entry;
     let views = &inner.shared.views;
     let Some(descriptor) = views.origins.descriptor(&status.log) else { return Ok(None) };
@@ -100,7 +105,8 @@ fn head(
         last,
         ended,
         last_stray: last_stray.map(|(seq, hash)| LogEntry { seq, hash }),
-        statements,
+        statements: Vec::new(),
+        void_statements: Vec::new(),
         contents: query.count_from.map(|(log, from)| count_contents(views, log, from)).transpose()?,
     }))
 }

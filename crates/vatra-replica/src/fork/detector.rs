@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use vatra_model::charter::LogEnd;
+use vatra_model::limits::STRAYS_MAX;
 use vatra_model::wire::Message;
 use vatra_model::{CheckedEntry, EntryHash, ForkProof, LogId, Seq, SignedHeader};
 
@@ -22,6 +23,8 @@ use crate::writes::{EntrySource, Writes};
 const SUSPECTS_MAX: usize = 64;
 /// Number of headers needed to check that an entry chains to its predecessor.
 pub(crate) const PAIR: usize = 2;
+/// Number of headers in one page of the scan of a reopened log. No other lookup is this large, which identifies the result.
+pub(crate) const REOPENED_PAGE: usize = STRAYS_MAX + 2;
 
 /// A header lookup: log, first sequence number, maximum count, and optionally the sequence number and hash of a stray.
 pub(super) type HeaderLookup = (LogId, u64, usize, Option<(u64, EntryHash)>);
@@ -35,6 +38,11 @@ impl Forks {
     /// Queues a scan of the last trunk entry and the stored entries after the fork point.
     fn queue_fork_scan(&mut self, log: LogId, fork: &Fork) {
         self.lookups.insert((log, fork.seq.saturating_sub(1), fork.scan_count(), None));
+    }
+
+    /// Queues a scan of the entries that are stored from `from` on, in a log whose end has moved up.
+    pub(crate) fn queue_reopened_scan(&mut self, log: LogId, from: u64) {
+        self.lookups.insert((log, from, REOPENED_PAGE, None));
     }
 
     /// Defers the lookup of a revoked log's last valid entry until the in-flight write has finished.

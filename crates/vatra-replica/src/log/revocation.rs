@@ -9,7 +9,7 @@ use vatra_model::{CheckedEntry, LogId, SignedHeader};
 
 use super::{AheadRow, LogState};
 use crate::fetch::is_void_log;
-use crate::fork::PAIR;
+use crate::fork::{PAIR, REOPENED_PAGE};
 use crate::input::{Effect, IncarnationReason, Now, Reject};
 use crate::replica::Replica;
 use crate::trust::CheckedLog;
@@ -45,6 +45,9 @@ impl Replica {
             self.end_log(&log);
         }
         self.recount_usage();
+        for log in &reopened {
+            self.forks.queue_reopened_scan(*log, self.logs.durable_height(log));
+        }
         if !reopened.is_empty() {
             // The heights that peers reported were capped at the old ends.
             for (peer, mut heights) in self.peers.last_frontiers() {
@@ -111,6 +114,22 @@ impl Replica {
             self.cap_peer_heights(&log, left);
         }
         self.forks.check_broken_chain(&log, &mut self.logs);
+    }
+
+    /// Extends a reopened log with stored entries, if `headers` are a page of its scan.
+    ///
+    /// Peers may be unable to serve these entries, because the same cut has ended their copies of the log.
+    pub(crate) fn adopt_stored(&mut self, log: LogId, count_max: usize, headers: &[SignedHeader]) {
+        if count_max != REOPENED_PAGE {
+            return;
+        }
+        let stored = Vec::from_iter(headers.iter().filter_map(AheadRow::of));
+        self.logs.adopt_stored(&log, &stored);
+        self.forks.check_broken_chain(&log, &mut self.logs);
+        self.fetch.log_changed(log);
+        if let Some(last) = stored.last().filter(|last| last.seq.saturating_add(1) < self.logs.end(&log)) {
+            self.forks.queue_reopened_scan(log, last.seq.saturating_add(1));
+        }
     }
 
     /// Lowers every peer's reported height for `log` to at most `height`.

@@ -25,7 +25,7 @@ pub(super) struct RevokedEnd {
 impl Logs {
     /// Removes the ends that `charter` has raised or lifted, and returns the affected logs.
     ///
-    /// Their heads stay at the old ends, so the later entries are fetched again.
+    /// Their heads stay at the old ends until the later entries have been found in the store or fetched again.
     pub(crate) fn reopen(&mut self, charter: &Charter) -> BTreeSet<LogId> {
         let mut reopened = BTreeSet::new();
         for (log, state) in &mut self.logs {
@@ -39,6 +39,18 @@ impl Logs {
         }
         self.touched.extend(&reopened);
         reopened
+    }
+
+    /// Adds the valid entries among `stored` to a reopened log. They were on disk, past its old end.
+    pub(crate) fn adopt_stored(&mut self, log: &LogId, stored: &[AheadRow]) {
+        let Some(state) = self.get_mut(log) else { return };
+        for row in stored {
+            let is_valid = row.seq < state.end() && state.covers(row.seq, row.hash);
+            if is_valid && !state.contains(row.seq) && !state.is_pruned(row.seq) {
+                state.ahead.insert(row.seq, Ahead { hash: row.hash, prev: row.prev, durable: true });
+            }
+        }
+        state.close_gap();
     }
 
     /// Truncates a log at the end set by a revocation.

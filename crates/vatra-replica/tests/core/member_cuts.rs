@@ -58,6 +58,27 @@ fn entries_outside_member_cut_have_no_effect_in_any_order() {
 }
 
 #[test]
+fn extended_cut_adopts_stored_entries_without_any_peer() {
+    let mut writer = Node::with_charter(2, charter(3));
+    writer.publish(Class::Routine, 3);
+    let log = writer.replica.own_log();
+    let cut_at = |seq| {
+        let cut = [(log, Seq(seq), writer.entries[&(log, seq)].hash())].into_iter().collect();
+        vec![MemberCut { member: code(2), trusted: vec![], cut }]
+    };
+    let removed = next_epoch(&charter(3), 3, |epoch| {
+        CHANGES[0](epoch);
+        epoch.cuts = cut_at(0);
+    });
+    let mut reader = linked_reader(charter(3));
+    relay(&writer, &mut reader, 0..4);
+    install(&mut reader, &removed);
+    assert_eq!(reader.height(log), 1);
+    install(&mut reader, &next_epoch(&removed, 2, |epoch| epoch.cuts = cut_at(2)));
+    assert_eq!([reader.height(log), reader.restarted(0).height(log)], [3, 3]);
+}
+
+#[test]
 fn readmitted_or_promoted_member_continues_in_new_log() {
     for change in &CHANGES[..2] {
         let gone = next_epoch(&charter(3), 3, change);

@@ -1,6 +1,6 @@
 //! `vatra charter`: drafts charter epochs, signs copies of a draft and merges the signatures.
 //!
-//! All subcommands work offline except `revoke`, which queries a node for the heights of the revoked key's logs.
+//! All subcommands work offline except `revoke` and `extend-cut`, which query a node for the heights of logs.
 //! If a node is selected, its log heads are recorded in the draft, and a draft is also compared with that node before it is displayed.
 
 mod found;
@@ -18,7 +18,7 @@ use vatra_model::certificate::NodeCertificate;
 use vatra_model::charter::{CharterMember, Cut, MemberCut, MemberRole, Retention, Revocation, SignedEpoch};
 use vatra_model::{Audience, MemberCode};
 
-use self::heads::record_heads;
+use self::heads::{extended_cut, record_heads};
 use self::review::{Review, Witness};
 use super::exit::{Exit, usage};
 use super::input::read_charter;
@@ -26,7 +26,7 @@ use super::print::{self, Printer};
 use super::reload;
 use super::target::Target;
 use crate::founding::charter_changes::{
-    describe_grace, describe_member_cut, describe_quota, describe_retention, describe_revocation, revoked_nodes,
+    describe_cuts, describe_grace, describe_quota, describe_retention, describe_revocation, revoked_nodes,
 };
 use crate::founding::{
     CharterDraft, PublicMember, current_charter, fingerprint_of, install_charter, is_draft, is_request, write_public,
@@ -75,6 +75,16 @@ pub(crate) enum CharterCommand {
     Quota(quota::QuotaArgs),
     /// Revoke a node key in a draft (queries a running node for the last valid entries).
     Revoke(revoke::RevokeArgs),
+    /// Make the later entries and deletions of a removed or demoted member valid (queries a running node).
+    #[command(after_help = "\
+Use this if the member erased or pruned records while the epoch that removed or demoted it was being signed. Everything \
+that the selected node stores of the member becomes valid. The member regains no right to write.")]
+    ExtendCut {
+        /// Charter draft file.
+        draft: PathBuf,
+        /// Code of the former member.
+        code: MemberCode,
+    },
     /// Display a draft and sign it with a member's root key.
     Sign(sign::SignArgs),
     /// Verify a charter or draft, merge signed copies of a draft, and install the result.
@@ -154,6 +164,12 @@ pub(crate) fn run(command: CharterCommand, target: &Target, out: &mut Printer) -
         CharterCommand::Add(args) => add(&args, target, out),
         CharterCommand::Remove(args) => remove(&args, target, out),
         CharterCommand::Revoke(args) => revoke::run(&args, target, out),
+        CharterCommand::ExtendCut { draft: path, code } => {
+            let mut draft = CharterDraft::read(&path)?;
+            draft.extend_cut(extended_cut(&draft, code, target)?)?;
+            draft.replace(&path)?;
+            print_draft(&draft, target, out)
+        }
         CharterCommand::Group { draft: path, name, members } => {
             let mut draft = CharterDraft::read(&path)?;
             let members = (!members.is_empty()).then(|| Audience::try_from(members)).transpose()?;
@@ -323,8 +339,9 @@ fn show(args: &ShowArgs, target: &Target, out: &mut Printer) -> anyhow::Result<E
     out.line(&describe_grace(current.grace_seconds))?;
     out.line(&describe_quota(&current.quota))?;
     print_members(&current.members, out)?;
-    for epoch in charter.epochs().iter().map(SignedEpoch::epoch) {
-        let mut lines = epoch.cuts.iter().flat_map(describe_member_cut);
+    let epochs = charter.epochs().iter().map(SignedEpoch::epoch);
+    for (before, epoch) in epochs.clone().zip(epochs.skip(1)) {
+        let mut lines = describe_cuts(before, epoch).into_iter();
         lines.try_for_each(|line| out.line(&format!("epoch {}: {line}", epoch.epoch)))?;
     }
     let own = charter.own_revocations_for_epoch();

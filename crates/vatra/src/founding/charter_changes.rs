@@ -26,7 +26,7 @@ pub(crate) fn changes(
         federation,
         members,
         revocations,
-        cuts,
+        cuts: _,
         groups,
         retention,
         grace_seconds,
@@ -77,7 +77,7 @@ pub(crate) fn changes(
         changes.push(format!("{} (until now, {})", describe_quota(quota), describe_quota(&previous)));
     }
     changes.extend(revocations.iter().map(|revocation| describe_revocation(revocation, certificates)));
-    changes.extend(cuts.iter().flat_map(describe_member_cut));
+    changes.extend(before.iter().flat_map(|before| describe_cuts(before, after)));
     changes
 }
 
@@ -148,10 +148,22 @@ pub(crate) fn describe_revocation(revocation: &Revocation, certificates: &[NodeC
     format!("{subject}: {}", describe_cut("its entries", cut))
 }
 
+/// Describes the member cuts of `after`, which is the epoch that follows `before`.
+pub(crate) fn describe_cuts(before: &CharterEpoch, after: &CharterEpoch) -> Vec<String> {
+    let ended = after.members_to_cut(before);
+    let describe = |cut: &MemberCut| {
+        if ended.contains(&cut.member) {
+            return describe_member_cut(cut);
+        }
+        vec![format!("THE CUT OF {} IS EXTENDED: {}", cut.member, describe_cut("its entries", &cut.cut))]
+    };
+    after.cuts.iter().flat_map(describe).collect()
+}
+
 /// Describes which nodes of a member remain trusted, and what remains valid of its other nodes.
 ///
 /// The certificates of the trusted nodes must have been verified.
-pub(crate) fn describe_member_cut(MemberCut { member, trusted, cut }: &MemberCut) -> Vec<String> {
+fn describe_member_cut(MemberCut { member, trusted, cut }: &MemberCut) -> Vec<String> {
     let nodes = trusted.iter().map(|signed| signed.certificate());
     let mut lines: Vec<String> = nodes
         .map(|node| {

@@ -4,7 +4,7 @@
 //! any of those fields invalidates them. The file also contains the certificates of the revoked keys, which carry their
 //! own signatures, and the log heads from which member cuts are derived.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use anyhow::Context;
@@ -13,16 +13,18 @@ use base64::prelude::BASE64_STANDARD;
 use serde::{Deserialize, Serialize};
 use vatra_model::certificate::{NodeCertificate, SignedCertificate};
 use vatra_model::charter::{
-    CHARTER_BYTES_MAX, Charter, CharterEpoch, CharterMember, MemberRole, Quota, Retention, Revocation, SignedEpoch,
+    CHARTER_BYTES_MAX, Charter, CharterEpoch, CharterMember, MemberCut, MemberRole, Quota, Retention, Revocation,
+    SignedEpoch,
 };
-use vatra_model::{Audience, ChangeId, MemberCode, NodeKey, RootKey};
+use vatra_model::{Audience, MemberCode, NodeKey};
 use vatra_node::config::{FileKind, decode_certificate};
 use vatra_node::maintenance::StoredHead;
 use vatra_node::privileges::as_owner;
 
 use super::charter_changes::changes;
 use super::charter_file::encode_within_limit;
-use super::charter_heads::{DraftEntry, DraftNode, NodeHeads, member_cuts};
+use super::charter_heads::{DraftNode, NodeHeads, member_cuts};
+use super::draft_sections::{DraftExtension, DraftMember, DraftRevocation};
 use super::{MemberKeys, PublicMember, fingerprint_of, read_named, replace_file, write_public};
 
 /// Maximum size of a draft file in bytes, which allows for a charter and an epoch in base64 plus the plain-text fields.
@@ -40,6 +42,8 @@ pub(crate) struct CharterDraft {
     certificates: Vec<SignedCertificate>,
     /// Verified nodes and their log heads. Empty if no node was selected when the draft was made.
     nodes: Vec<NodeHeads>,
+    /// Extended cuts of members that an earlier epoch has removed or demoted.
+    extensions: Vec<MemberCut>,
     groups: BTreeMap<String, Audience>,
     retention: Option<Retention>,
     grace_seconds: Option<u32>,
@@ -82,45 +86,10 @@ struct DraftFile {
     members: Vec<DraftMember>,
     #[serde(default, rename = "revoked", skip_serializing_if = "Vec::is_empty")]
     revocations: Vec<DraftRevocation>,
+    #[serde(default, rename = "extended", skip_serializing_if = "Vec::is_empty")]
+    extensions: Vec<DraftExtension>,
     #[serde(default, rename = "node", skip_serializing_if = "Vec::is_empty")]
     nodes: Vec<DraftNode>,
-}
-
-#[derive(Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct DraftRevocation {
-    key: NodeKey,
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    node: String,
-    /// Member to whose logs the revocation is limited.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    only_of: Option<MemberCode>,
-    /// Certificates for `key`, in base64. They are not part of the epoch.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    certificates: Vec<String>,
-    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    statements: BTreeSet<ChangeId>,
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    last_valid: Vec<DraftEntry>,
-}
-
-#[derive(Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct DraftMember {
-    role: DraftRole,
-    code: MemberCode,
-    name: String,
-    root: RootKey,
-    sealing: String,
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    addresses: Vec<String>,
-}
-
-#[derive(Clone, Copy, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-enum DraftRole {
-    Member,
-    Observer,
 }
 
 impl CharterDraft {
@@ -133,6 +102,7 @@ impl CharterDraft {
             revocations: Vec::new(),
             certificates: Vec::new(),
             nodes: Vec::new(),
+            extensions: Vec::new(),
             groups: BTreeMap::new(),
             retention: None,
             grace_seconds: None,
@@ -156,6 +126,7 @@ impl CharterDraft {
             revocations: previous.own_revocations_for_epoch(),
             certificates: Vec::new(),
             nodes: Vec::new(),
+            extensions: Vec::new(),
             previous: Some(previous),
             signed: None,
         }
@@ -246,6 +217,15 @@ impl CharterDraft {
     /// Returns whether the log heads of a node are recorded.
     pub(crate) fn has_heads(&self) -> bool {
         !self.nodes.is_empty()
+    }
+
+    /// Replaces the cut of a member that an earlier epoch has removed or demoted. Fails unless `cut` extends it.
+    pub(crate) fn extend_cut(&mut self, cut: MemberCut) -> anyhow::Result<()> {
+        self.ensure_unsigned()?;
+        self.extensions.retain(|other| other.member != cut.member);
+        self.extensions.push(cut);
+        let next = self.to_sign()?;
+        Ok(self.previous.iter().try_for_each(|previous| previous.preview(next.clone()).map(drop))?)
     }
 
     /// Sets the storage quota.
@@ -454,6 +434,8 @@ impl CharterDraft {
             quota: self.quota,
         };
         epoch.cuts = self.previous.iter().flat_map(|previous| member_cuts(previous, &epoch, &self.nodes)).collect();
+        epoch.cuts.extend(self.extensions.iter().cloned());
+        epoch.cuts.sort_by_key(|cut| cut.member);
         epoch
     }
 
@@ -473,6 +455,7 @@ impl CharterDraft {
             revocations,
             certificates: Vec::new(),
             nodes: file.nodes.iter().map(NodeHeads::from_file).collect::<anyhow::Result<_>>().context("node")?,
+            extensions: file.extensions.iter().map(DraftExtension::to_charter).collect(),
             groups: file.groups,
             retention: file.retention,
             grace_seconds: file.grace_seconds,
@@ -515,6 +498,7 @@ impl CharterDraft {
             previous: self.previous.as_ref().map(|charter| BASE64_STANDARD.encode(charter.encode())),
             signed: self.signed.as_ref().map(|signed| BASE64_STANDARD.encode(signed.encode())),
             members: self.members.iter().map(DraftMember::from_charter).collect(),
+            extensions: self.extensions.iter().map(DraftExtension::new).collect(),
             nodes: self.nodes.iter().map(NodeHeads::to_file).collect(),
             revocations: self
                 .revocations
@@ -532,52 +516,6 @@ impl CharterDraft {
             self.federation,
             fingerprints.collect::<String>()
         ))
-    }
-}
-
-impl DraftRevocation {
-    fn new(revocation: &Revocation, certificates: &[SignedCertificate]) -> DraftRevocation {
-        let of_key = certificates.iter().filter(|signed| signed.certificate().key == revocation.key);
-        let certificates = of_key.map(|signed| BASE64_STANDARD.encode(signed.encode())).collect();
-        DraftRevocation {
-            key: revocation.key,
-            node: revocation.name.clone(),
-            only_of: revocation.only_of,
-            certificates,
-            statements: revocation.cut.statements.clone(),
-            last_valid: DraftEntry::list(&revocation.cut),
-        }
-    }
-
-    fn to_charter(&self) -> Revocation {
-        let cut = DraftEntry::to_cut(&self.last_valid, &self.statements);
-        Revocation { key: self.key, name: self.node.clone(), only_of: self.only_of, cut }
-    }
-}
-
-impl DraftMember {
-    fn from_charter(member: &CharterMember) -> DraftMember {
-        let role = match member.role {
-            MemberRole::Member => DraftRole::Member,
-            MemberRole::Observer => DraftRole::Observer,
-        };
-        DraftMember {
-            role,
-            code: member.code,
-            name: member.name.clone(),
-            root: member.root,
-            sealing: hex::encode(member.sealing),
-            addresses: member.addresses.clone(),
-        }
-    }
-
-    fn into_charter(self) -> anyhow::Result<CharterMember> {
-        let role = match self.role {
-            DraftRole::Member => MemberRole::Member,
-            DraftRole::Observer => MemberRole::Observer,
-        };
-        let DraftMember { code, name, root, sealing, addresses, .. } = self;
-        PublicMember { code, name, root, sealing, addresses }.to_charter(role).with_context(|| format!("member {code}"))
     }
 }
 

@@ -160,6 +160,7 @@ pub(super) fn log_head(log: vatra_model::LogId, seq: vatra_model::Seq) -> vatra_
         ended: None,
         last_stray: None,
         statements: Vec::new(),
+        void_statements: Vec::new(),
         contents: None,
     }
 }

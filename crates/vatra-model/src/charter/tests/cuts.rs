@@ -90,6 +90,26 @@ fn epoch_must_state_exactly_the_required_cuts() {
 }
 
 #[test]
+fn only_a_departure_cut_can_be_extended() {
+    let state = |cut| move |epoch: &mut CharterEpoch| epoch.cuts = vec![MemberCut { cut, ..empty_cut("UA") }];
+    let removed = amended(&two_of_three(), |epoch| {
+        epoch.members.pop();
+        state(cut_at(4))(epoch);
+    });
+    let removed = removed.unwrap();
+    let extended = amended(&removed, state(cut_at(7))).unwrap();
+    assert_eq!([&removed, &extended].map(|charter| height(charter, writer(90, 0))), [Some(5), Some(8)]);
+    assert_eq!(extended.term(code("UA")), 1, "an extension starts no term");
+    assert!(extended.is_orphaned(code("UA"), 0, &[code("UA")]));
+    assert!(amended(&extended, state(cut_at(6))).is_err(), "an extension keeps everything that is valid");
+
+    let readmitted = amended(&extended, |epoch| epoch.members.push(member("UA", 1, MemberRole::Member))).unwrap();
+    assert_eq!(height(&readmitted, writer(90, 0)), Some(8));
+    let replaced = amended(&two_of_three(), |epoch| replace_root(epoch, 5, vec![], cut_at(4))).unwrap();
+    assert!([readmitted, replaced].iter().all(|charter| amended(charter, state(cut_at(9))).is_err()));
+}
+
+#[test]
 fn statement_is_valid_only_if_every_cut_lists_it() {
     let statement = |seq, id| ChangeRef { log: LOG, seq: Seq(seq), index: 0, id: ChangeId([id; 16]), key: None };
     let keeping = |ids: &[u8]| Cut { statements: ids.iter().map(|id| ChangeId([*id; 16])).collect(), ..cut_at(4) };

@@ -4,8 +4,8 @@ use anyhow::Context;
 use serde::Deserialize;
 use serde_json::Value;
 use vatra_model::certificate::SignedCertificate;
-use vatra_model::charter::{Cut, Writer};
-use vatra_model::{ChangeId, EntryHash, Incarnation, LogId, Seq};
+use vatra_model::charter::{Cut, MemberCut, Writer};
+use vatra_model::{ChangeId, EntryHash, Incarnation, LogId, MemberCode, Seq};
 use vatra_node::config::{NodeConfig, decode_certificate};
 use vatra_node::maintenance::{StoredHead, stored_heads};
 
@@ -29,6 +29,7 @@ pub(super) struct ListedHead {
     pub(super) ended: Option<u64>,
     pub(super) last_stray: Option<ListedEntry>,
     pub(super) statements: Vec<ListedStatement>,
+    pub(super) void_statements: Vec<ListedStatement>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
@@ -76,6 +77,31 @@ impl ListedLog {
         };
         StoredHead { certificate: self.certificate.clone(), incarnation: self.incarnation, cut }
     }
+}
+
+/// Returns the cut that removed or demoted `member`, extended to the later entries and statements that the selected
+/// node stores.
+///
+/// A statement that the cut reaches but does not list was voided on purpose, and stays void.
+pub(super) fn extended_cut(draft: &CharterDraft, member: MemberCode, target: &Target) -> anyhow::Result<MemberCut> {
+    let departure = draft.previous().and_then(|charter| Some((charter, charter.departure_cut(member)?)));
+    let (charter, earlier) = departure.with_context(|| {
+        format!("{member} has not been removed or demoted; a full member confirms deletions with `vatra erase confirm`")
+    })?;
+    let mut extended = earlier.clone();
+    for log in ListedLog::list(&target.connect()?.get("/api/v1/logs")?)? {
+        let end = earlier.cut.logs.get(&log.head.log).map(|(seq, _)| *seq);
+        let is_cut = charter.member_cut(log.writer()) == Some(earlier);
+        let Some(last) = log.highest().filter(|last| is_cut && Some(last.seq) > end) else { continue };
+        extended.cut.logs.insert(log.head.log, (last.seq, last.hash));
+        let later = log.head.void_statements.iter().filter(|void| Some(void.seq) > end && void.seq <= last.seq);
+        extended.cut.statements.extend(later.map(|statement| statement.id));
+    }
+    anyhow::ensure!(
+        extended != *earlier,
+        "the selected node stores no entries of {member} beyond its cut; select a node that was connected to {member}"
+    );
+    Ok(extended)
 }
 
 /// Records the log heads of the node selected by `--dir` or `--api` in `draft`, replacing earlier ones.

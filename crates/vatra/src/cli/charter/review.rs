@@ -14,7 +14,7 @@ use vatra_model::erasure::ChangeRef;
 use vatra_model::{MemberCode, NodeKey};
 use vatra_node::config::{ConfigFile, decode_certificate};
 
-use super::heads::{ListedEntry, ListedLog};
+use super::heads::{ListedEntry, ListedLog, ListedStatement};
 use crate::cli::api::{Api, ApiError};
 use crate::cli::status::list;
 use crate::cli::target::Target;
@@ -140,15 +140,23 @@ impl Witness {
                 voided.add(Voided::deserialize(&counted["logs"][0]["contents"])?);
             }
             let node = log.certificate.certificate();
-            for statement in &log.head.statements {
-                let subject = format!("{} {} by {} of {}", statement.kind, statement.id, node.node, node.member);
+            let describe = |statement: &ListedStatement| {
+                format!("{} {} by {} of {}", statement.kind, statement.id, node.node, node.member)
+            };
+            let is_valid = |statement: &ListedStatement| {
                 let location = ChangeRef { log: id, seq: statement.seq, index: 0, id: statement.id, key: None };
-                if next.is_statement_valid(writer, &location) {
+                next.is_statement_valid(writer, &location)
+            };
+            let validated = log.head.void_statements.iter().filter(|statement| is_valid(statement));
+            review.statements.extend(validated.map(|statement| format!("{} BECOMES VALID", describe(statement))));
+            for statement in &log.head.statements {
+                let subject = describe(statement);
+                if is_valid(statement) {
                     review.statements.push(format!("{subject} remains valid"));
                 } else if statement.deleted {
                     review.warnings.push(format!(
-                        "this draft voids {subject}, whose records are already deleted, which can leave a permanent gap \
-                         in the member's log; if the statement is genuine, create a new draft"
+                        "this draft voids {subject}, whose records are already deleted, which leaves a gap in the \
+                         member's log; if the statement is genuine, create a new draft"
                     ));
                 } else {
                     review.warnings.push(format!("this draft voids {subject}, which restores what it removed"));
@@ -199,7 +207,7 @@ impl Witness {
 /// Returns warnings about member cuts that keep nothing for lack of log heads, or that make a revocation lapse.
 fn check_member_cuts(draft: &CharterDraft, epoch: &CharterEpoch, target: &Target) -> Vec<String> {
     let (Some(previous), false) = (draft.previous(), epoch.cuts.is_empty()) else { return Vec::new() };
-    let without_heads = epoch.cuts.iter().map(|cut| cut.member).filter(|_| !draft.has_heads());
+    let without_heads = epoch.members_to_cut(previous.current()).into_iter().filter(|_| !draft.has_heads());
     let mut warnings = Vec::from_iter(without_heads.map(|member| {
         format!(
             "ALL RECORDS OF {member} ARE RETRACTED, because the draft records no log heads; to keep them, do not sign it, \

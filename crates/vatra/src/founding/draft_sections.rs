@@ -1,0 +1,118 @@
+//! The TOML sections of a charter draft that describe members, revocations and extended cuts.
+
+use std::collections::BTreeSet;
+
+use anyhow::Context;
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use serde::{Deserialize, Serialize};
+use vatra_model::certificate::SignedCertificate;
+use vatra_model::charter::{CharterMember, MemberCut, MemberRole, Revocation};
+use vatra_model::{ChangeId, MemberCode, NodeKey, RootKey};
+
+use super::PublicMember;
+use super::charter_heads::DraftEntry;
+
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct DraftExtension {
+    member: MemberCode,
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    statements: BTreeSet<ChangeId>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    last_valid: Vec<DraftEntry>,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct DraftRevocation {
+    pub(super) key: NodeKey,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    node: String,
+    /// Member to whose logs the revocation is limited.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    only_of: Option<MemberCode>,
+    /// Certificates for `key`, in base64. They are not part of the epoch.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) certificates: Vec<String>,
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    statements: BTreeSet<ChangeId>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    last_valid: Vec<DraftEntry>,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct DraftMember {
+    role: DraftRole,
+    code: MemberCode,
+    name: String,
+    root: RootKey,
+    sealing: String,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    addresses: Vec<String>,
+}
+
+#[derive(Clone, Copy, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum DraftRole {
+    Member,
+    Observer,
+}
+
+impl DraftExtension {
+    pub(super) fn new(MemberCut { member, cut, .. }: &MemberCut) -> DraftExtension {
+        DraftExtension { member: *member, statements: cut.statements.clone(), last_valid: DraftEntry::list(cut) }
+    }
+
+    pub(super) fn to_charter(&self) -> MemberCut {
+        let cut = DraftEntry::to_cut(&self.last_valid, &self.statements);
+        MemberCut { member: self.member, trusted: Vec::new(), cut }
+    }
+}
+
+impl DraftRevocation {
+    pub(super) fn new(revocation: &Revocation, certificates: &[SignedCertificate]) -> DraftRevocation {
+        let of_key = certificates.iter().filter(|signed| signed.certificate().key == revocation.key);
+        let certificates = of_key.map(|signed| BASE64_STANDARD.encode(signed.encode())).collect();
+        DraftRevocation {
+            key: revocation.key,
+            node: revocation.name.clone(),
+            only_of: revocation.only_of,
+            certificates,
+            statements: revocation.cut.statements.clone(),
+            last_valid: DraftEntry::list(&revocation.cut),
+        }
+    }
+
+    pub(super) fn to_charter(&self) -> Revocation {
+        let cut = DraftEntry::to_cut(&self.last_valid, &self.statements);
+        Revocation { key: self.key, name: self.node.clone(), only_of: self.only_of, cut }
+    }
+}
+
+impl DraftMember {
+    pub(super) fn from_charter(member: &CharterMember) -> DraftMember {
+        let role = match member.role {
+            MemberRole::Member => DraftRole::Member,
+            MemberRole::Observer => DraftRole::Observer,
+        };
+        DraftMember {
+            role,
+            code: member.code,
+            name: member.name.clone(),
+            root: member.root,
+            sealing: hex::encode(member.sealing),
+            addresses: member.addresses.clone(),
+        }
+    }
+
+    pub(super) fn into_charter(self) -> anyhow::Result<CharterMember> {
+        let role = match self.role {
+            DraftRole::Member => MemberRole::Member,
+            DraftRole::Observer => MemberRole::Observer,
+        };
+        let DraftMember { code, name, root, sealing, addresses, .. } = self;
+        PublicMember { code, name, root, sealing, addresses }.to_charter(role).with_context(|| format!("member {code}"))
+    }
+}
