@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt::Write;
 
-use vatra_model::{EntryHash, Frontier, Head, LogId};
+use vatra_model::{ChangeId, EntryHash, Frontier, Head, LogId};
 
 use crate::sim::checks::o1_corruption;
 use crate::sim::checks::stored::{running, stored_set};
@@ -22,12 +22,19 @@ pub fn all_converged(world: &World) -> bool {
 /// Returns whether the running honest nodes selected by `chosen` have converged, as defined by [`all_converged`].
 ///
 /// A restored node keeps hiding what was erased, but cannot relay an erasure whose entry it has lost. The others may
-/// therefore show that record until they reach a node outside the subset.
+/// therefore show that record until they reach a node outside the subset, or for good if the member that signed the erasure
+/// has lost it too.
 #[must_use]
 pub fn subset_converged(world: &World, chosen: impl Fn(usize) -> bool) -> bool {
     let is_subset = (0..world.nodes.len()).any(|index| !chosen(index));
-    let restored = running(world).filter(|(index, _)| is_subset && chosen(*index));
-    let excused = BTreeSet::from_iter(restored.flat_map(|(_, node)| node.disk.durable().hidden_by_lost_statements()));
+    let is_known_to = |member, change: &ChangeId| {
+        running(world)
+            .any(|(_, node)| node.site.member == member && node.disk.durable().hidden_changes().contains(change))
+    };
+    let lost = running(world).filter(|(index, _)| chosen(*index));
+    let lost = lost.flat_map(|(_, node)| node.disk.durable().hidden_by_lost_statements());
+    let lost = lost.filter(|(member, change)| is_subset || !is_known_to(*member, change));
+    let excused = BTreeSet::from_iter(lost.map(|(_, change)| change));
     let stored_set = |disk| {
         let (entries, forks, hidden) = stored_set(disk);
         (entries, forks, &hidden - &excused)

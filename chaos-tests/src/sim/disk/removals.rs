@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use vatra_model::erasure::{ChangeRef, ErasureLedger, Pruned};
 use vatra_model::pack::Packer;
-use vatra_model::{ChangeId, CheckedEntry, Entry, EntryHash, LogId, Public};
+use vatra_model::{ChangeId, CheckedEntry, Entry, EntryHash, LogId, MemberCode, Public};
 use vatra_node::core::NodeCore;
 use vatra_projection::entry_codec::unpack_entry;
 use vatra_projection::strays::stray_bytes;
@@ -36,10 +36,13 @@ impl Image {
         &self.removals.hidden
     }
 
-    /// Returns the changes that are hidden by an erasure whose own entry is not stored, as happens after a restore.
-    pub fn hidden_by_lost_statements(&self) -> impl Iterator<Item = ChangeId> {
-        let erased = self.removals.ledger.iter().flat_map(|(_, dropped)| &dropped.erased);
-        erased.filter(|(_, erased)| !self.has_seq(&erased.by.log, erased.by.seq.0)).map(|(change, _)| change.id)
+    /// Returns the changes that are hidden by an erasure whose own entry is not stored, as happens after a restore, each
+    /// with the member that erased it.
+    pub fn hidden_by_lost_statements(&self) -> impl Iterator<Item = (MemberCode, ChangeId)> {
+        self.removals.ledger.iter().flat_map(move |(member, dropped)| {
+            let lost = dropped.erased.iter().filter(|(_, erased)| !self.has_seq(&erased.by.log, erased.by.seq.0));
+            lost.map(move |(change, _)| (member, change.id))
+        })
     }
 
     /// Returns whether a change of the entry with `hash` is or once was erased or pruned.
