@@ -207,6 +207,7 @@ pub(super) fn beacon() -> Beacon {
         charter_hash: [0; 8],
         charter_state: [0; 8],
         addresses: vec![std::net::SocketAddr::from(([192, 0, 2, 7], 4100))],
+        lan_addresses: vec![std::net::SocketAddr::from(([10, 0, 1, 2], 4100))],
         neighbours: vec![Neighbour { node: NodeKey([5; 32]), rtt_ms: 20, cost: 1 }],
         writable: true,
         frontier_hash: [6; 32],

@@ -144,8 +144,8 @@ pub use service::{
     ListQuery, NewAlert, NewContact, OnExisting, Page, Readiness, Receipt, Roster, Service, Since, ViewJson,
 };
 pub use status::{
-    CutStatus, FrontierStatus, Issue, LinkState, LinkStatus, ReplicationLag, SiteGroup, SiteMember, Status, StoreState,
-    StoreStatus,
+    CutStatus, FrontierStatus, Issue, LinkState, LinkStatus, LinkTransport, ReplicationLag, SiteGroup, SiteMember,
+    Status, StoreState, StoreStatus,
 };
 pub use subscriptions::{
     NamedSubscription, OpenedSubscription, SinkCreator, SinkStatus, SubscriptionAction, SubscriptionRequest,

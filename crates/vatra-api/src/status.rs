@@ -111,6 +111,13 @@ pub struct LinkStatus {
     pub since: Option<WallMs>,
     /// Measured round-trip time, in milliseconds.
     pub rtt_ms: Option<f64>,
+    /// Protocol that carries the link. Null if the link is down.
+    pub transport: Option<LinkTransport>,
+    /// Whether this node dialled the link through its HTTP proxy.
+    pub proxied: bool,
+    /// Reason why the last attempt to move the link to a better route failed, if there was one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub route_failure: Option<String>,
     /// Bytes received from the peer since the process started.
     pub bytes_in: u64,
     /// Bytes sent to the peer since the process started.
@@ -118,6 +125,30 @@ pub struct LinkStatus {
     /// Reason why the link is down, if known.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
+}
+
+/// Protocol that carries a link.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum LinkTransport {
+    /// QUIC over UDP, which is preferred.
+    Quic,
+    /// The fallback over TCP.
+    Tcp,
+    /// The fallback over WebSocket.
+    WebSocket,
+}
+
+impl LinkTransport {
+    /// Returns the name that is used in JSON and in metrics.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            LinkTransport::Quic => "quic",
+            LinkTransport::Tcp => "tcp",
+            LinkTransport::WebSocket => "websocket",
+        }
+    }
 }
 
 /// State of a link.

@@ -10,6 +10,7 @@ mod error;
 mod file;
 pub mod keys;
 mod kind;
+mod mesh;
 #[cfg(test)]
 mod reference;
 pub(crate) mod retired_keys;
@@ -26,18 +27,21 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use vatra_api::Tls;
-use vatra_model::certificate::SignedCertificate;
+use vatra_model::certificate::{NodeCertificate, SignedCertificate};
 use vatra_model::charter::{CHARTER_BYTES_MAX, Charter};
 use vatra_model::schema::enums::Tlp;
 use vatra_model::{MemberCode, NodeKey};
 use vatra_sinks::Destination;
 use vatra_transport::DialAddress;
 
+use crate::site::host::is_sibling;
+
 pub use self::admission::NotAdmitted;
 pub use self::changes::Change;
 pub use self::error::ConfigError;
 pub use self::file::{ConfigFile, decode_certificate};
 pub use self::kind::FileKind;
+pub use self::mesh::{FallbackSettings, MeshConfig, ProxySetting};
 pub use self::tokens::{TokensFile, check_token_name};
 pub use self::values::{EngineKind, LogLevel, PeerSource, TokenRole};
 use crate::config::keys::{Key, KeyKind};
@@ -93,15 +97,6 @@ pub struct NodeConfig {
     pub warnings: Vec<String>,
 }
 
-/// Settings of the `[mesh]` section.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct MeshConfig {
-    /// UDP address to listen on for links.
-    pub listen: SocketAddr,
-    /// Source of the node's peers.
-    pub peers: PeerSource,
-}
-
 /// Settings of the `[api]` section.
 #[derive(Clone, Debug)]
 pub struct ApiConfig {
@@ -115,7 +110,7 @@ pub struct ApiConfig {
     pub origins: Vec<String>,
 }
 
-/// Settings of the `[api.tls]` section.
+/// Settings of the `[api.tls]` or `[mesh.tls]` section.
 #[derive(Clone, Debug)]
 pub struct TlsConfig {
     /// TCP address of the TLS listener.
@@ -163,10 +158,18 @@ pub struct StoreConfig {
 pub struct PeerConfig {
     /// Node certificate of the peer.
     pub certificate: SignedCertificate,
-    /// UDP address of the peer.
+    /// Address of the peer.
     pub address: DialAddress,
     /// Whether this node dials the peer, rather than only accepting its connections.
     pub dial: bool,
+}
+
+impl PeerConfig {
+    /// Returns whether this entry only introduced a node of the same site, whose key has since been rotated or revoked.
+    pub(crate) fn is_obsolete(&self, own: &NodeCertificate, source: PeerSource, charter: &Charter) -> bool {
+        let peer = self.certificate.certificate();
+        source == PeerSource::Charter && is_sibling(own, peer) && charter.is_revoked(peer.member, &peer.key)
+    }
 }
 
 /// Settings of the `[limits]` section.
@@ -233,7 +236,9 @@ impl NodeConfig {
         })?;
         let peers = file.peers(certified.key)?;
         // Only warn about these peers and still try them, because a newer charter may admit them.
-        let not_admitted = peers.iter().filter_map(|peer| {
+        let mesh = file.mesh(dir)?;
+        let listed = peers.iter().filter(|peer| !peer.is_obsolete(certified, mesh.peers, &charter));
+        let not_admitted = listed.filter_map(|peer| {
             let (error, peer) = (charter.admit(&peer.certificate).err()?, peer.certificate.certificate());
             Some(format!(
                 "peer {} of {} is not admitted by charter epoch {}: {error}",
@@ -249,7 +254,7 @@ impl NodeConfig {
             dir: dir.to_owned(),
             sealing: SealingConfig { keys: sealing::load(dir)?, hold: file.hold(identity.member, &charter)? },
             allowed_destinations: file.allowed_destinations()?,
-            mesh: file.mesh()?,
+            mesh,
             api,
             store: file.store(dir)?,
             limits: file.limits()?,

@@ -14,6 +14,7 @@ mod limits;
 mod local;
 pub mod mesh_metrics;
 pub mod metrics;
+mod network;
 mod peers;
 mod quota;
 mod records;
@@ -26,6 +27,7 @@ pub(crate) use self::facts::{
     ApiCertificate, Facts, NodePaths, RevokedEntries, SharedKey, StoreFacts, TrafficCounters, free_space, old_copies,
 };
 pub(crate) use self::limits::LimitUsage;
+pub(crate) use self::network::NetworkFacts;
 pub(crate) use self::quota::QuotaFacts;
 pub(crate) use self::roster::RosterContact;
 pub(crate) use self::sealing::SealingFacts;
@@ -48,6 +50,7 @@ pub(crate) fn diagnose(facts: &Facts) -> Diagnosis {
     let mut findings = Findings::default();
     local::check(facts, &mut findings);
     deletions::check(&facts.store.deletions, facts.identity.2, &mut findings);
+    network::check(facts, &mut findings);
     peers::check(facts, &mut findings);
     quota::check(&facts.quota, facts.identity.2, &mut findings);
     limits::check(&facts.limits, &mut findings);

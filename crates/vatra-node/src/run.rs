@@ -28,7 +28,7 @@ use vatra_transport::{Identity, Mesh, MeshConfig, MeshEvents, MeshLimits};
 
 use self::logging::{LogControl, LogFormat};
 use crate::audit::AuditWriter;
-use crate::config::NodeConfig;
+use crate::config::{FallbackSettings, NodeConfig};
 use crate::core::NodeCore;
 use crate::core::boot::{crash_marker_path, fence_path};
 use crate::health::mesh_metrics;
@@ -193,8 +193,14 @@ pub(crate) async fn start_mesh(config: &NodeConfig) -> anyhow::Result<(Mesh, Mes
         identity: Identity::from_seed(&mut seed),
         listen: config.mesh.listen,
         limits: MeshLimits { links_max: config.limits.links, ..MeshLimits::default() },
+        fallback: config.mesh.fallback.as_ref().map(FallbackSettings::load).transpose()?,
     };
-    vatra_transport::start(mesh).await.context("failed to start the transport (check mesh.listen in node.toml)")
+    let (mesh, events) =
+        vatra_transport::start(mesh).await.context("failed to start the transport (check [mesh] in node.toml)")?;
+    if let Some(error) = mesh.tcp_listen_error() {
+        tracing::warn!(error, "accepting links only over QUIC");
+    }
+    Ok((mesh, events))
 }
 
 /// A running node: its shared state, threads and tasks.
@@ -259,7 +265,6 @@ impl Node {
         let me = config.certificate.certificate();
         let host = SiteHost {
             me: me.clone(),
-            listen: config.mesh.listen,
             dir: config.dir.clone(),
             mailbox: mailbox.clone(),
             trust: trust.clone(),
@@ -305,9 +310,10 @@ impl Node {
             &mut shared.listing.write().unwrap_or_else(std::sync::PoisonError::into_inner),
             vatra_model::Position(0),
         );
-        let whereabouts = AddressBook::load(reader)?;
+        let address_book = AddressBook::load(reader)?;
+        mesh.restore_names(address_book.names().clone());
         let policy = PeerPolicy::new(config.mesh.peers, &config.peers);
-        Ok((Driver::new(shared, clock, core, mesh.clone(), policy, whereabouts), store_id))
+        Ok((Driver::new(shared, clock, core, mesh.clone(), policy, address_book), store_id))
     }
 
     /// Waits until a thread or task of the node terminates unexpectedly, and returns the error.

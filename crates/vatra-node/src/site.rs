@@ -2,7 +2,7 @@
 //! nodes of one site.
 
 mod cursors;
-mod host;
+pub(crate) mod host;
 pub(crate) mod ledger_file;
 mod serial_recovery;
 mod serials;

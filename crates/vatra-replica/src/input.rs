@@ -34,7 +34,12 @@ pub enum Input {
     /// The transport measured the round-trip time of a link.
     RoundTrip { peer: NodeKey, rtt_ms: u32 },
     /// The addresses at which this node is reachable, best first. They are advertised in beacons.
-    Addresses(Vec<SocketAddr>),
+    Addresses {
+        /// The addresses at which peers observe the node.
+        observed: Vec<SocketAddr>,
+        /// The addresses for the other nodes of its site.
+        lan: Vec<SocketAddr>,
+    },
     /// A control message arrived from a peer. Beacons and entries have their own inputs, because the driver verifies
     /// their signatures first.
     Message { peer: NodeKey, message: Box<Message> },

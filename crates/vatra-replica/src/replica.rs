@@ -159,7 +159,7 @@ impl Replica {
             self.begin_incarnation(IncarnationReason::ClockSetBack, effects);
         }
         match input {
-            Input::Addresses(addresses) => self.gossip.schedule.set_addresses(now.mono, addresses),
+            Input::Addresses { observed, lan } => self.gossip.schedule.set_addresses(now.mono, observed, lan),
             Input::LinkUp { peer, cost } => self.link_up(now, peer, cost, effects),
             Input::LinkDown { peer } => self.link_down(now, peer),
             Input::RoundTrip { peer, rtt_ms } => self.round_trip(now, peer, rtt_ms),

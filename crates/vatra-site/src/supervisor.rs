@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use openraft::error::{InitializeError, RaftError};
 use openraft::{ChangeMembers, Config, Raft, RaftMetrics, SnapshotPolicy};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 use vatra_model::{Incarnation, NodeKey};
@@ -276,8 +277,10 @@ impl Supervisor {
         };
         if may_found {
             let first = BTreeMap::from([(monitor.member.id, Node::new(self.shared.me))]);
-            if let Err(error) = monitor.member.raft.initialize(first).await {
-                tracing::error!(%error, "failed to bootstrap the site's Raft group");
+            match monitor.member.raft.initialize(first).await {
+                // The metrics lag, so this node may have bootstrapped or joined a group already.
+                Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => {}
+                Err(error) => tracing::error!(%error, "failed to bootstrap the site's Raft group"),
             }
         }
     }

@@ -1,32 +1,78 @@
 //! Transport configuration: identity, listen address, limits, peers and admission.
 
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
+use std::fmt;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 use std::time::Duration;
 
+use rustls::{RootCertStore, ServerConfig};
 use vatra_model::{NodeKey, limits};
 
 use crate::address::DialAddress;
 use crate::identity::Identity;
+use crate::tcp::Proxy;
 
 /// Configuration for [`crate::start`].
 #[derive(Clone, Debug)]
 pub struct MeshConfig {
     /// This node's key pair.
     pub identity: Identity,
-    /// UDP address to listen on. Port 0 selects a free port, which [`crate::Mesh::local_address`] returns.
+    /// UDP and TCP address to listen on. Port 0 selects a free port, which [`crate::Mesh::local_address`] returns.
     pub listen: SocketAddr,
     /// Resource limits.
     pub limits: MeshLimits,
+    /// Settings of the fallback transport, or `None` to use only QUIC.
+    pub fallback: Option<FallbackConfig>,
 }
 
-/// One address of a peer. A peer with several addresses has one entry for each.
+/// Configuration of the fallback transport: libp2p over TCP or WebSocket.
+#[derive(Clone, Debug)]
+pub struct FallbackConfig {
+    /// Proxy for outgoing connections. Direct routes are still tried, and are preferred.
+    pub proxy: Option<Proxy>,
+    /// Certificate authorities for `wss` addresses and `https` proxies. Peers are authenticated by key regardless.
+    pub roots: Arc<RootCertStore>,
+    /// An additional listener for WebSocket connections over TLS.
+    pub tls_listener: Option<TlsListener>,
+    /// Addresses of reverse proxies in front of this node, which get higher limits on handshakes. Loopback addresses
+    /// always do.
+    pub reverse_proxies: Vec<IpAddr>,
+}
+
+/// Returns the current TLS configuration of a listener, or `None` if it has no usable certificate. It may block.
+pub type ServerConfigSource = Arc<dyn Fn() -> Option<Arc<ServerConfig>> + Send + Sync>;
+
+/// A listener for WebSocket connections over TLS.
+#[derive(Clone)]
+pub struct TlsListener {
+    /// TCP address to listen on.
+    pub address: SocketAddr,
+    /// Called for each connection, so that a renewed certificate takes effect.
+    pub config: ServerConfigSource,
+}
+
+impl fmt::Debug for TlsListener {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "TlsListener({})", self.address)
+    }
+}
+
+impl Default for FallbackConfig {
+    /// Returns a configuration without proxies, which trusts no certificate authority.
+    fn default() -> FallbackConfig {
+        let roots = Arc::new(RootCertStore::empty());
+        FallbackConfig { proxy: None, roots, tls_listener: None, reverse_proxies: Vec::new() }
+    }
+}
+
+/// One address of a peer. A peer with several addresses has one entry for each, in order of preference.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerAddress {
     /// The peer's key, or `None` if only the address is known. In that case the key is learned in the handshake, and
     /// the node becomes a peer if it is admitted.
     pub node: Option<NodeKey>,
-    /// UDP address on which the peer listens.
+    /// Address on which the peer listens.
     pub address: DialAddress,
     /// Whether to dial the peer. If `false`, only incoming connections from it are used.
     pub dial: bool,
@@ -60,7 +106,7 @@ pub struct MeshLimits {
     pub lane_queue_bytes: usize,
     /// Maximum payload of a frame, in bytes. The link of a peer that announces a larger frame is closed.
     pub frame_bytes_max: usize,
-    /// Maximum number of incoming connections that have not completed the handshake.
+    /// Maximum number of incoming connections that have not completed the handshake, for each of QUIC and TCP.
     pub pending_incoming_max: u32,
     /// Maximum number of concurrent outgoing connection attempts.
     pub dials_in_flight_max: usize,

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::lane::Lane;
 
-/// Traffic counters of one lane. Byte counts include frame headers, but exclude QUIC overhead and retransmissions.
+/// Traffic counters of one lane. Byte counts include frame headers, but exclude transport overhead and retransmissions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LaneCounters {
     /// Number of frames sent.
@@ -32,8 +32,12 @@ pub struct MeshTotals {
     pub dials: u64,
     /// Number of connection attempts that failed.
     pub dials_failed: u64,
-    /// Number of connections rejected.
+    /// Number of authenticated connections rejected.
     pub rejected: u64,
+    /// Number of UDP datagrams that belong to no connection and did not start a handshake.
+    pub packets_rejected: u64,
+    /// Number of incoming handshakes that failed, timed out or exceeded a limit.
+    pub handshakes_rejected: u64,
 }
 
 #[derive(Debug, Default)]
@@ -44,6 +48,8 @@ pub(crate) struct Counters {
     pub(crate) dials: AtomicU64,
     pub(crate) dials_failed: AtomicU64,
     pub(crate) rejected: AtomicU64,
+    pub(crate) packets_rejected: AtomicU64,
+    pub(crate) handshakes_rejected: AtomicU64,
 }
 
 #[derive(Debug, Default)]
@@ -96,6 +102,8 @@ impl Counters {
             dials: self.dials.load(Ordering::Relaxed),
             dials_failed: self.dials_failed.load(Ordering::Relaxed),
             rejected: self.rejected.load(Ordering::Relaxed),
+            packets_rejected: self.packets_rejected.load(Ordering::Relaxed),
+            handshakes_rejected: self.handshakes_rejected.load(Ordering::Relaxed),
         }
     }
 }

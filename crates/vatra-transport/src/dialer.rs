@@ -1,5 +1,5 @@
-//! Dial scheduling with backoff and adaptive concurrency. This module does no I/O: the driver reports outcomes and
-//! polls for due attempts.
+//! Dial scheduling with backoff, adaptive concurrency and a byte budget. This module does no I/O: the driver reports
+//! outcomes and polls for due attempts.
 //!
 //! Each disconnected peer has a backoff schedule: a few quick overlapping attempts, then a steady interval, then
 //! exponential backoff with jitter. The schedule restarts when a link is lost or connectivity appears to return.
@@ -7,6 +7,9 @@
 //! The number of concurrent attempts adapts like a congestion window: a success raises it by one and a timeout lowers
 //! it by one. Without this, many nodes starting together on a slow host spend all their CPU on handshakes that time
 //! out, and never recover (observed with 36 nodes).
+//!
+//! Attempts to peers that have been unreachable for a while share a byte budget, which stretches their intervals. Later
+//! attempts rotate through the alternative routes instead of trying all of them; see [`Effort`].
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -16,6 +19,10 @@ use rand::{RngExt as _, SeedableRng as _};
 use vatra_model::NodeKey;
 
 use crate::address::DialAddress;
+
+mod effort;
+
+pub(crate) use effort::Effort;
 
 /// Number of overlapping attempts at the start of a schedule, and the interval between them.
 const QUICK_ATTEMPTS: u32 = 3;
@@ -40,6 +47,16 @@ const IN_FLIGHT_MIN: usize = 6;
 /// Maximum random delay before the first attempt, so that peers lost together are not dialled together.
 const START_JITTER: Duration = Duration::from_millis(50);
 
+/// Sustained rate of the byte budget, in bytes per second, and the time for which unused budget accumulates.
+const BUDGET_BYTES_PER_SECOND: u32 = 300;
+const BUDGET_BURST: Duration = Duration::from_secs(10);
+/// Time at the start of a schedule during which attempts are exempt from the budget, so that failover is never delayed.
+const EXEMPT_PERIOD: Duration = Duration::from_secs(10);
+
+/// Minimum interval, over all peers, between QUIC handshakes that do not wait for the response to a probe. They reach peers
+/// behind firewalls that pass nothing but QUIC, and are not charged to the budget.
+const UNPROBED_INTERVAL: Duration = Duration::from_secs(120);
+
 /// The target of a connection attempt.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Destination {
@@ -54,16 +71,17 @@ pub(crate) enum Destination {
 pub(crate) struct Attempt {
     pub(crate) to: Destination,
     pub(crate) addresses: Vec<DialAddress>,
+    pub(crate) effort: Effort,
 }
 
 /// Outcome of a connection attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
     Connected,
-    /// No response was received in time.
+    /// The peer responded, but the handshake did not complete in time.
     TimedOut,
-    /// The attempt ended without a connection or a timeout, so it gives no information about load.
-    Rejected,
+    /// The attempt failed in another way, which gives no information about load.
+    Failed,
 }
 
 /// Decides which peers to dial, and when.
@@ -77,6 +95,10 @@ pub(crate) struct Dialer {
     targets: BTreeMap<Destination, Target>,
     /// Number of attempts still in flight to destinations that are no longer targets.
     orphans: BTreeMap<Destination, usize>,
+    /// Time until which the budget has been spent. It is in the past while there is unused budget.
+    spent_until: Option<Instant>,
+    /// Time of the last handshake without a probe.
+    unprobed_at: Option<Instant>,
     rng: SmallRng,
 }
 
@@ -89,6 +111,8 @@ struct Target {
     /// Start delay. The node with the larger key waits half an interval, so that the two nodes' attempts alternate.
     lag: Duration,
     backoff: Backoff,
+    /// Number of handshakes that have timed out since the last connection.
+    timeouts: u32,
 }
 
 #[derive(Debug)]
@@ -97,6 +121,8 @@ struct Backoff {
     attempts: u32,
     interval: Duration,
     next: Instant,
+    /// Time up to which scheduled attempts are exempt from the budget.
+    exempt_until: Instant,
 }
 
 impl Dialer {
@@ -109,6 +135,8 @@ impl Dialer {
             in_flight_max,
             targets: BTreeMap::new(),
             orphans: BTreeMap::new(),
+            spent_until: None,
+            unprobed_at: None,
             rng: SmallRng::seed_from_u64(seed),
         }
     }
@@ -144,7 +172,7 @@ impl Dialer {
                     };
                     let backoff = Backoff::start(now, lag, &mut self.rng);
                     let in_flight = self.orphans.remove(&to).unwrap_or(0);
-                    self.targets.insert(to, Target { addresses, connections, in_flight, lag, backoff });
+                    self.targets.insert(to, Target { addresses, connections, in_flight, lag, backoff, timeouts: 0 });
                 }
             }
         }
@@ -153,7 +181,7 @@ impl Dialer {
     /// Records a new connection to the peer.
     pub(crate) fn connected(&mut self, node: NodeKey) {
         if let Some(target) = self.targets.get_mut(&Destination::Node(node)) {
-            target.connections += 1;
+            (target.connections, target.timeouts) = (target.connections + 1, 0);
         }
     }
 
@@ -179,12 +207,9 @@ impl Dialer {
         self.targets.get(to).is_some_and(|target| target.connections == 0)
     }
 
-    /// Records an attempt that was not scheduled by [`Dialer::due`], such as one that follows a DNS lookup.
-    pub(crate) fn attempt_began(&mut self, to: &Destination) {
-        if let Some(target) = self.targets.get_mut(to) {
-            target.in_flight += 1;
-            self.in_flight += 1;
-        }
+    /// Returns the addresses of `to`, in order of preference.
+    pub(crate) fn addresses(&self, to: &Destination) -> &[DialAddress] {
+        self.targets.get(to).map_or(&[], |target| &target.addresses)
     }
 
     /// Records the outcome of an attempt and adapts the concurrency limit.
@@ -193,10 +218,11 @@ impl Dialer {
         self.in_flight_allowed = match outcome {
             Outcome::Connected => (self.in_flight_allowed + 1).min(self.in_flight_max),
             Outcome::TimedOut => (self.in_flight_allowed - 1).max(IN_FLIGHT_MIN.min(self.in_flight_max)),
-            Outcome::Rejected => self.in_flight_allowed,
+            Outcome::Failed => self.in_flight_allowed,
         };
         if let Some(target) = self.targets.get_mut(to) {
             target.in_flight = target.in_flight.saturating_sub(1);
+            target.timeouts = if outcome == Outcome::TimedOut { target.timeouts.saturating_add(1) } else { 0 };
         } else if let Some(count) = self.orphans.get_mut(to) {
             *count -= 1;
             if *count == 0 {
@@ -206,11 +232,12 @@ impl Dialer {
     }
 
     /// Restarts the older schedules of disconnected peers. Called when connectivity may have returned, for example
-    /// after another peer was reached.
+    /// after another peer was reached. Only the first attempt of each is exempt from the budget.
     pub(crate) fn reset_backoff(&mut self, now: Instant) {
         for target in self.targets.values_mut() {
             if target.connections == 0 && now.saturating_duration_since(target.backoff.since) >= BACKOFF_AGE_MIN {
-                target.backoff = Backoff::start(now, target.lag, &mut self.rng);
+                let restarted = Backoff::start(now, target.lag, &mut self.rng);
+                target.backoff = Backoff { exempt_until: restarted.next.max(target.backoff.exempt_until), ..restarted };
             }
         }
     }
@@ -229,11 +256,22 @@ impl Dialer {
             if !self.has_capacity(overlaps) {
                 break;
             }
-            let Some(target) = self.targets.get_mut(&to) else { continue };
+            let spent_until = self.spent_until;
+            let Some(target) = self.targets.get_mut(&to).filter(|target| target.ready_at(spent_until) <= now) else {
+                continue;
+            };
+            let is_exempt = target.backoff.is_exempt();
+            let mut effort = Effort::new(target.backoff.attempts, is_exempt, target.timeouts, &target.addresses);
+            if !is_exempt {
+                let cost = Duration::from_secs(effort.cost_bytes(&target.addresses).into()) / BUDGET_BYTES_PER_SECOND;
+                self.spent_until = Some(spent_until.map_or(now, |until| until.max(now)) + cost);
+                effort.skips_probe = self.unprobed_at.is_none_or(|at| now >= at + UNPROBED_INTERVAL);
+                self.unprobed_at = if effort.skips_probe { Some(now) } else { self.unprobed_at };
+            }
             target.in_flight += 1;
             target.backoff.attempted(now, &mut self.rng);
             self.in_flight += 1;
-            attempts.push(Attempt { to, addresses: target.addresses.clone() });
+            attempts.push(Attempt { to, addresses: target.addresses.clone(), effort });
         }
         attempts
     }
@@ -243,7 +281,7 @@ impl Dialer {
         self.targets
             .values()
             .filter(|target| target.may_dial() && self.has_capacity(target.in_flight > 0))
-            .map(|target| target.backoff.next)
+            .map(|target| target.ready_at(self.spent_until))
             .min()
     }
 
@@ -257,14 +295,26 @@ impl Dialer {
 
 impl Target {
     fn may_dial(&self) -> bool {
-        self.connections == 0 && self.in_flight < ATTEMPTS_PER_PEER_MAX
+        // On a slow path, overlapping handshakes would delay each other.
+        self.connections == 0 && self.in_flight < if self.timeouts == 0 { ATTEMPTS_PER_PEER_MAX } else { 1 }
+    }
+
+    /// Returns the time at which both the schedule and the budget allow the next attempt.
+    fn ready_at(&self, spent_until: Option<Instant>) -> Instant {
+        let affordable =
+            spent_until.filter(|_| !self.backoff.is_exempt()).and_then(|until| until.checked_sub(BUDGET_BURST));
+        affordable.map_or(self.backoff.next, |at| at.max(self.backoff.next))
     }
 }
 
 impl Backoff {
     fn start(now: Instant, lag: Duration, rng: &mut SmallRng) -> Backoff {
         let next = now + lag + START_JITTER.mul_f64(rng.random_range(0.0..1.0));
-        Backoff { since: next, attempts: 0, interval: STEADY_INTERVAL, next }
+        Backoff { since: next, attempts: 0, interval: STEADY_INTERVAL, next, exempt_until: next + EXEMPT_PERIOD }
+    }
+
+    fn is_exempt(&self) -> bool {
+        self.next <= self.exempt_until
     }
 
     fn attempted(&mut self, now: Instant, rng: &mut SmallRng) {

@@ -1,38 +1,28 @@
-//! Transport startup: binds the UDP socket, configures QUIC and spawns the driver task.
+//! Transport startup: binds the sockets and spawns the driver task.
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
-use quinn::{EndpointConfig, ServerConfig, TokioRuntime, TransportConfig, VarInt};
 use thiserror::Error;
 
-use crate::config::MeshConfig;
-use crate::congestion;
+use crate::config::{MeshConfig, TlsListener};
+use crate::connection::ProcessId;
+use crate::counters::Counters;
 use crate::events::{MeshEvents, channels};
 use crate::handle::{Mesh, MeshState};
-use crate::identity::Identity;
-use crate::lane::Lane;
-use crate::tls;
+use crate::quic::QuicEndpoint;
+use crate::race::Network;
+use crate::tcp::{self, Upgrader};
 
 mod driver;
+mod handshakes;
 mod rejections;
 
-use driver::Driver;
+use driver::{Driver, TcpListeners};
 
-/// QUIC idle timeout, after which a connection is dropped without notifying the peer. Longer than the timeout of
-/// [`crate::liveness`] on any path.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// Flow control windows per lane and per connection, in bytes. The connection window has extra space for hello
-/// responses.
-const LANE_WINDOW_BYTES: u32 = 1 << 20;
-const CONNECTION_WINDOW_BYTES: u32 = Lane::COUNT as u32 * LANE_WINDOW_BYTES + (64 << 10);
-
-/// Size of the datagram receive buffer, in bytes. Datagrams are only liveness probes and are never read, so the oldest
-/// are overwritten.
-const DATAGRAM_BUFFER_BYTES: usize = 64;
+/// Number of ports that are tried in order to find one that is free for both UDP and TCP.
+const PORT_ATTEMPTS: usize = 16;
 
 /// Error returned when the transport fails to start. No task is left running and no port stays bound.
 #[derive(Debug, Error)]
@@ -41,59 +31,46 @@ pub enum StartError {
     /// The UDP address could not be bound, because it is in use, is not local or requires privileges.
     #[error("failed to bind UDP address {address}")]
     Bind { address: SocketAddr, source: io::Error },
+    /// The address of the TLS listener could not be bound.
+    #[error("failed to bind TCP address {address} for WebSocket connections")]
+    BindTls { address: SocketAddr, source: io::Error },
 }
 
-/// Binds the UDP socket and starts the transport on the current tokio runtime.
+/// Binds the sockets and starts the transport on the current tokio runtime.
 ///
 /// No peer is admitted or dialled until [`Mesh::set_admission`] and [`Mesh::set_peers`] are called.
 ///
 /// # Errors
-/// Returns [`StartError::Bind`] if the listen address cannot be bound.
+/// Fails if the UDP address or the address of the TLS listener cannot be bound. If only the TCP port of the listen
+/// address is unavailable, the transport starts without it; see [`Mesh::tcp_listen_error`].
 pub async fn start(config: MeshConfig) -> Result<(Mesh, MeshEvents), StartError> {
-    let address = config.listen;
-    let failed = |source| StartError::Bind { address, source };
-    let transport = Arc::new(transport_config());
-    let listening = listen(address, &config.identity, &transport).map_err(failed)?;
-    let local_address = listening.local_addr().map_err(failed)?;
-    let (senders, receivers) = channels(&config.limits);
-    let shared = Arc::new(MeshState::new(config.identity.node(), local_address));
-    tracing::info!(node = %config.identity.node(), %local_address, "listening for peers");
-    let driver = Driver::new((listening, transport, config.identity), shared.clone(), config.limits, senders);
+    let MeshConfig { identity, listen: address, limits, fallback } = config;
+    let (totals, failed) = (Arc::<Counters>::default(), |source| StartError::Bind { address, source });
+    let mut attempts = if address.port() == 0 { PORT_ATTEMPTS } else { 1 };
+    let (listener, listen, plain) = loop {
+        let listener = QuicEndpoint::listen(address, &identity, totals.clone()).map_err(failed)?;
+        let listen = listener.endpoint.local_addr().map_err(failed)?;
+        let plain = fallback.is_some().then(|| tcp::listen(listen)).transpose();
+        attempts -= 1;
+        if plain.is_ok() || attempts == 0 {
+            break (listener, listen, plain);
+        }
+    };
+    let tcp_listen_error = plain.as_ref().err().map(|error| format!("failed to bind TCP address {listen}: {error}"));
+    let tls =
+        fallback.as_ref().and_then(|fallback| fallback.tls_listener.clone()).map(|TlsListener { address, config }| {
+            Ok((tcp::listen(address).map_err(|source| StartError::BindTls { address, source })?, config))
+        });
+    let listeners = TcpListeners { plain: plain.ok().flatten(), tls: tls.transpose()? };
+    let upgrader = fallback.as_ref().map(|fallback| Arc::new(Upgrader::new(&identity, fallback.roots.clone())));
+    let (proxy, reverse_proxies) =
+        fallback.map(|fallback| (fallback.proxy, fallback.reverse_proxies)).unwrap_or_default();
+    let process = ProcessId(rand::random());
+    let network = Arc::new(Network { listener, listen, upgrader, proxy, resolver: Arc::default(), process });
+    let (senders, receivers) = channels(&limits);
+    let shared = Arc::new(MeshState::new(identity.node(), &network, tcp_listen_error, totals));
+    tracing::info!(node = %identity.node(), local_address = %listen, tcp = listeners.plain.is_some(), "listening for peers");
+    let driver = Driver::new(network, listeners, reverse_proxies, shared.clone(), limits, senders);
     let task = tokio::spawn(driver.run()).abort_handle();
     Ok((Mesh::new(shared, task), receivers))
-}
-
-/// Binds the endpoint that is used for both incoming and outgoing connections.
-fn listen(address: SocketAddr, identity: &Identity, transport: &Arc<TransportConfig>) -> io::Result<quinn::Endpoint> {
-    let mut server = ServerConfig::with_crypto(tls::server_config(identity));
-    server.transport_config(transport.clone()).migration(false);
-    let socket = UdpSocket::bind(address)?;
-    quinn::Endpoint::new(EndpointConfig::default(), Some(server), socket, Arc::new(TokioRuntime))
-}
-
-/// Returns whether a socket bound to `local` can reach `remote`. Only the IPv6 wildcard address reaches both address
-/// families.
-fn can_reach(local: SocketAddr, remote: SocketAddr) -> bool {
-    local.is_ipv4() == remote.is_ipv4() || local.ip() == IpAddr::V6(Ipv6Addr::UNSPECIFIED)
-}
-
-/// Binds a client-only endpoint for a peer whose address family the listening socket cannot reach.
-fn dial_only(remote: SocketAddr) -> io::Result<quinn::Endpoint> {
-    let any: IpAddr = if remote.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-    quinn::Endpoint::client(SocketAddr::new(any, 0))
-}
-
-fn transport_config() -> TransportConfig {
-    let mut transport = TransportConfig::default();
-    // Allow one stream more than there are lanes, so that a peer that opens it gets a protocol error instead of
-    // blocking.
-    transport
-        .max_idle_timeout(Some(IDLE_TIMEOUT.try_into().expect("the idle timeout fits in a QUIC varint")))
-        .max_concurrent_bidi_streams(VarInt::from_u32(Lane::COUNT as u32 + 1))
-        .max_concurrent_uni_streams(VarInt::from_u32(0))
-        .datagram_receive_buffer_size(Some(DATAGRAM_BUFFER_BYTES))
-        .congestion_controller_factory(Arc::new(congestion::Factory))
-        .stream_receive_window(VarInt::from_u32(LANE_WINDOW_BYTES))
-        .receive_window(VarInt::from_u32(CONNECTION_WINDOW_BYTES));
-    transport
 }

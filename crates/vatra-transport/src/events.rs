@@ -15,6 +15,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use vatra_model::NodeKey;
 
 use crate::config::MeshLimits;
+use crate::connection::Transport;
 use crate::lane::Lane;
 use crate::link::Link;
 
@@ -44,8 +45,9 @@ pub enum LinkEvent {
     Up {
         node: NodeKey,
         link: LinkId,
-        /// Source address of the peer's packets.
+        /// Source address of the peer's packets, which may be that of a proxy.
         remote: SocketAddr,
+        transport: Transport,
         /// Whether this node initiated the connection.
         dialed_by_us: bool,
         /// Minimum round-trip time measured so far.
@@ -81,6 +83,12 @@ pub enum DownReason {
     /// No packets were received, not even acknowledgements. The dialer will retry.
     #[error("no packets received from the peer for {} ms", .silence.as_millis())]
     Silent { silence: Duration },
+    /// Small packets arrive but large ones do not, so the link makes no progress. The dialer will try other routes.
+    #[error("large packets do not reach the peer (packet size: the path MTU is probably below 1,228 bytes)")]
+    Stalled,
+    /// A connection on a better route replaces this one.
+    #[error("the link moved to a better route")]
+    Migrated,
     /// The peer closed the connection or the network path failed. The dialer will retry.
     #[error("connection closed: {detail}")]
     Lost { detail: String },

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use thiserror::Error;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
+use crate::connection::ProcessId;
 use crate::lane::Lane;
 use crate::takeovers::Holders;
 
@@ -21,7 +22,7 @@ const READ_BYTES: usize = 16 << 10;
 /// Small frames are coalesced into writes of about this many bytes. A larger frame is written directly.
 const COALESCE_BYTES: usize = 32 << 10;
 
-/// Maximum size of a hello or its response, in bytes. This version uses four, and later versions may append more.
+/// Maximum size of a hello or its response, in bytes. Later versions may append fields up to this size.
 const HELLO_BYTES_MAX: usize = 64;
 
 /// Version of the framing and hello protocol.
@@ -68,6 +69,10 @@ impl<S: AsyncRead + Unpin> FrameReader<S> {
             self.filled.start += take;
         }
         Ok(Some(Bytes::from(payload)))
+    }
+
+    pub(crate) fn get_mut(&mut self) -> &mut S {
+        &mut self.stream
     }
 
     async fn length(&mut self) -> Result<Option<usize>, FrameError> {
@@ -130,8 +135,18 @@ pub(crate) async fn write_frames<S: AsyncWrite + Unpin>(
     Ok(())
 }
 
-/// Encodes the first frame of a stream: `version u16 LE | lane u8 | 0 u8`.
-pub(crate) fn encode_hello(lane: Lane) -> [u8; 4] {
+/// Encodes the first frame of a stream: a hello, followed by `process u64 LE`.
+pub(crate) fn encode_hello_from(process: ProcessId, lane: Lane) -> Vec<u8> {
+    [&encode_hello(lane)[..], &process.0.to_le_bytes()].concat()
+}
+
+/// Returns the process id that follows a hello, if there is one.
+pub(crate) fn decode_process(hello: &[u8]) -> Option<ProcessId> {
+    Some(ProcessId(u64::from_le_bytes(*hello.get(4..)?.first_chunk()?)))
+}
+
+/// Encodes a hello: `version u16 LE | lane u8 | 0 u8`.
+fn encode_hello(lane: Lane) -> [u8; 4] {
     let [low, high] = MESH_VERSION.to_le_bytes();
     [low, high, lane as u8, 0]
 }
@@ -258,7 +273,11 @@ mod tests {
     #[test]
     fn wire_format_matches_golden_bytes() {
         assert_eq!(written(&[Bytes::from_static(b"ab"), Bytes::new()]), b"\x02\0\0\0ab\0\0\0\0");
-        assert_eq!(encode_hello(Lane::Bulk), [1, 0, 4, 0]);
+        let hello = encode_hello_from(ProcessId(7), Lane::Bulk);
+        assert_eq!(
+            (&hello[..], decode_process(&hello)),
+            (&[1, 0, 4, 0, 7, 0, 0, 0, 0, 0, 0, 0][..], Some(ProcessId(7)))
+        );
         assert_eq!(encode_accept(Lane::Control, None), [1, 0, 0, 1]);
         let [seen_at, one, other] =
             ["10.0.0.3:258", "[2001:db8::7]:4100", "10.0.0.4:1"].map(|text| text.parse().expect("valid address"));

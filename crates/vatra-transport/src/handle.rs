@@ -1,7 +1,7 @@
 //! The application's handle to a running transport, and the state that it shares with the driver.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::{Duration, Instant, SystemTime};
 
@@ -11,12 +11,14 @@ use tokio::task::AbortHandle;
 use tokio::time::timeout;
 use vatra_model::NodeKey;
 
-use crate::address::DialAddress;
+use crate::address::{DialAddress, Host};
 use crate::config::{Admission, PeerAddress};
 use crate::counters::{Counters, MeshTotals};
 use crate::dialer::Destination;
 use crate::lane::Lane;
 use crate::link::{Link, LinkInfo, QueueDepth, SendError};
+use crate::race::{Network, interface_addresses};
+use crate::resolver::{ResolvedNames, Resolver};
 use crate::takeovers::{Holders, TAKEOVER_TTL};
 
 /// Maximum duration of [`Mesh::shutdown`].
@@ -66,6 +68,34 @@ impl Mesh {
     #[must_use]
     pub fn local_address(&self) -> SocketAddr {
         self.inner.shared.local_address()
+    }
+
+    /// Returns the addresses of the listening socket on this host's network interfaces, without loopback addresses.
+    #[must_use]
+    pub fn interface_addresses(&self) -> Vec<SocketAddr> {
+        let listen = self.local_address();
+        let is_bound =
+            |ip: &IpAddr| *ip == listen.ip() || (listen.ip().is_unspecified() && (listen.is_ipv6() || ip.is_ipv4()));
+        interface_addresses().into_iter().filter(is_bound).map(|ip| SocketAddr::new(ip, listen.port())).collect()
+    }
+
+    /// Returns why the TCP port of the listen address could not be bound. Peers can then dial this node only over QUIC.
+    #[must_use]
+    pub fn tcp_listen_error(&self) -> Option<&str> {
+        self.inner.shared.tcp_listen_error.as_deref()
+    }
+
+    /// Returns the last good addresses of the host names of the peers and the proxy, for [`Mesh::restore_names`].
+    #[must_use]
+    pub fn resolved_names(&self) -> ResolvedNames {
+        let shared = &self.inner.shared;
+        let hosts = shared.desired().peers.iter().map(|peer| peer.address.host.clone()).collect::<BTreeSet<_>>();
+        shared.resolver.export(|host| hosts.contains(host) || shared.proxy_host.as_ref() == Some(host))
+    }
+
+    /// Supplies addresses from an earlier run, which are dialled for as long as their names fail to resolve.
+    pub fn restore_names(&self, names: ResolvedNames) {
+        self.inner.shared.resolver.restore(names);
     }
 
     /// Replaces the admission policy. Until the first call, no peer may link.
@@ -132,8 +162,8 @@ impl Mesh {
         self.inner.shared.links().values().map(|link| link.info()).collect()
     }
 
-    /// Returns a human-readable reason why the last dial of a peer failed, or `None` if it is connected or has not been
-    /// dialled.
+    /// Returns the address, transport and cause of each failure in the last dial of a peer, in words. Returns `None` if
+    /// the peer is connected or has not been dialled.
     #[must_use]
     pub fn failed_dial(&self, node: NodeKey) -> Option<String> {
         self.inner.shared.failed_dials().get(&Destination::Node(node)).cloned()
@@ -184,6 +214,9 @@ pub struct SharedKey {
 pub(crate) struct MeshState {
     node: NodeKey,
     local_address: SocketAddr,
+    tcp_listen_error: Option<String>,
+    resolver: Arc<Resolver>,
+    proxy_host: Option<Host>,
     desired: Mutex<DesiredState>,
     changed: Notify,
     links: RwLock<BTreeMap<NodeKey, Arc<Link>>>,
@@ -229,16 +262,24 @@ impl MeshState {
         self.node
     }
 
-    pub(crate) fn new(node: NodeKey, local_address: SocketAddr) -> MeshState {
+    pub(crate) fn new(
+        node: NodeKey,
+        network: &Network,
+        tcp_listen_error: Option<String>,
+        totals: Arc<Counters>,
+    ) -> MeshState {
         MeshState {
             node,
-            local_address,
+            local_address: network.listen,
+            tcp_listen_error,
+            resolver: network.resolver.clone(),
+            proxy_host: network.proxy.as_ref().map(|proxy| proxy.host().clone()),
             desired: Mutex::default(),
             changed: Notify::new(),
             links: RwLock::default(),
             failed_dials: Mutex::default(),
             shared_keys: Mutex::default(),
-            totals: Arc::default(),
+            totals,
             stopped: watch::Sender::new(false),
         }
     }

@@ -1,8 +1,9 @@
-//! Node identity as a TLS raw public key (RFC 7250).
+//! Node identity, as a TLS raw public key (RFC 7250) and as a libp2p key pair.
 
 use std::fmt;
 use std::sync::Arc;
 
+use libp2p_identity::Keypair;
 use rustls::crypto::ring::sign::any_eddsa_type;
 use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer};
 use rustls::sign::CertifiedKey;
@@ -22,6 +23,7 @@ const KEY_PREFIX: [u8; 12] = [0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x
 pub struct Identity {
     node: NodeKey,
     key: Arc<CertifiedKey>,
+    keypair: Arc<Keypair>,
 }
 
 impl Identity {
@@ -30,10 +32,11 @@ impl Identity {
     pub fn from_seed(seed: &mut [u8; 32]) -> Identity {
         let node = Secret::from_seed(seed).node_key();
         let pkcs8 = Zeroizing::new([&SEED_PREFIX[..], &seed[..]].concat());
+        let keypair = Arc::new(Keypair::ed25519_from_bytes(&mut *seed).expect("any 32 bytes are a valid Ed25519 seed"));
         seed.zeroize();
         let signer =
             any_eddsa_type(&PrivatePkcs8KeyDer::from(&pkcs8[..])).expect("any 32 bytes are a valid Ed25519 seed");
-        Identity { node, key: Arc::new(CertifiedKey::new(vec![encode_raw_key(node)], signer)) }
+        Identity { node, key: Arc::new(CertifiedKey::new(vec![encode_raw_key(node)], signer)), keypair }
     }
 
     /// Returns the public key, which identifies the node.
@@ -44,6 +47,10 @@ impl Identity {
 
     pub(crate) fn key(&self) -> Arc<CertifiedKey> {
         self.key.clone()
+    }
+
+    pub(crate) fn keypair(&self) -> &Keypair {
+        &self.keypair
     }
 }
 
@@ -58,10 +65,13 @@ fn encode_raw_key(node: NodeKey) -> CertificateDer<'static> {
     [&KEY_PREFIX[..], node.as_bytes()].concat().into()
 }
 
-/// Decodes a peer's raw public key. Returns `None` if it is not Ed25519, or is a weak key that would verify forged
-/// signatures.
+/// Decodes a peer's raw public key. Returns `None` if it is not a valid node key.
 pub(crate) fn decode_raw_key(presented: &CertificateDer<'_>) -> Option<NodeKey> {
-    let key: [u8; 32] = presented.strip_prefix(&KEY_PREFIX)?.try_into().ok()?;
+    valid_node_key(presented.strip_prefix(&KEY_PREFIX)?.try_into().ok()?)
+}
+
+/// Returns `None` if `key` is not an Ed25519 key, or is a weak key that would verify forged signatures.
+pub(crate) fn valid_node_key(key: [u8; 32]) -> Option<NodeKey> {
     Public::new(&key).is_ok().then_some(NodeKey(key))
 }
 

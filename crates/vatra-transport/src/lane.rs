@@ -4,8 +4,8 @@ use std::fmt;
 
 use vatra_model::Class;
 
-/// A prioritised channel within a link. Each lane uses its own QUIC streams, so a blocked lane causes no head-of-line
-/// blocking in another.
+/// A prioritised channel within a link. Each lane uses its own streams, so a lane that the application does not
+/// read does not block another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum Lane {
@@ -36,11 +36,6 @@ impl Lane {
 
     pub(crate) fn from_number(number: u8) -> Option<Lane> {
         Lane::ALL.get(usize::from(number)).copied()
-    }
-
-    /// Returns the QUIC stream priority. Streams with higher values are sent first.
-    pub(crate) fn priority(self) -> i32 {
-        -i32::from(self as u8)
     }
 
     /// Returns the lane's lower-case name.

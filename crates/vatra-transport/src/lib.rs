@@ -1,8 +1,12 @@
-//! Authenticated, prioritised links between Vatra nodes, over QUIC.
+//! Authenticated, prioritised links between Vatra nodes, over QUIC with a libp2p fallback.
 //!
 //! The transport carries opaque frames between nodes that are identified by Ed25519 keys. It dials peers, selects one
 //! connection per peer, detects failures and reconnects. It has no knowledge of entries, charters or members: the
-//! application specifies which keys may link and where the peers are. This is the only crate that depends on quinn.
+//! application specifies which keys may link and where the peers are. This is the only crate that depends on quinn
+//! and libp2p.
+//!
+//! QUIC is preferred. If it fails, a link uses libp2p over TCP or WebSocket, through an HTTP proxy if necessary, and moves
+//! back when QUIC works again. The application sees such a move as one link going down and another coming up.
 //!
 //! # Main types
 //!
@@ -13,7 +17,7 @@
 //!
 //! # Usage
 //!
-//! 1. Call [`start`] with a [`MeshConfig`] to bind the socket and spawn the driver task.
+//! 1. Call [`start`] with a [`MeshConfig`] to bind the sockets and spawn the driver task.
 //! 2. Call [`Mesh::set_admission`] and [`Mesh::set_peers`], and again whenever the peers change.
 //! 3. Wait for [`LinkEvent::Up`], then exchange frames with [`Mesh::send`] and [`MeshEvents::recv`].
 //! 4. Call [`Mesh::shutdown`] to flush the queues and close the links.
@@ -27,7 +31,7 @@
 //!
 //! ```
 //! use bytes::Bytes;
-//! use vatra_transport::{Identity, Lane, LinkEvent, MeshConfig, MeshEvent, MeshLimits, PeerAddress, start};
+//! use vatra_transport::{FallbackConfig, Identity, Lane, LinkEvent, MeshConfig, MeshEvent, MeshLimits, PeerAddress, start};
 //!
 //! # #[tokio::main]
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -36,6 +40,7 @@
 //!     identity: Identity::from_seed(&mut [seed; 32]),
 //!     listen: ([127, 0, 0, 1], 0).into(),
 //!     limits: MeshLimits::default(),
+//!     fallback: Some(FallbackConfig::default()),
 //! };
 //! let (a, mut a_events) = start(config(1)).await?;
 //! let (b, mut b_events) = start(config(2)).await?;
@@ -70,8 +75,14 @@ mod identity;
 
 mod link;
 
-mod congestion;
+mod connection;
+mod quic;
+mod race;
+mod resolver;
+mod tcp;
+
 mod dialer;
+mod history;
 mod liveness;
 mod selection;
 mod takeovers;
@@ -79,10 +90,13 @@ mod takeovers;
 mod counters;
 mod frame;
 mod lane;
-mod tls;
 
 pub use address::{DialAddress, ParseAddressError};
-pub use config::{Admission, MeshConfig, MeshLimits, PROVISIONAL_LINK_TIMEOUT, PeerAddress};
+pub use config::{
+    Admission, FallbackConfig, MeshConfig, MeshLimits, PROVISIONAL_LINK_TIMEOUT, PeerAddress, ServerConfigSource,
+    TlsListener,
+};
+pub use connection::Transport;
 pub use counters::{LaneCounters, MeshTotals};
 pub use endpoint::{StartError, start};
 pub use events::{DownReason, Frame, Frames, LinkEvent, LinkEvents, LinkId, MeshEvent, MeshEvents, RejectReason};
@@ -91,3 +105,5 @@ pub use identity::Identity;
 pub use lane::Lane;
 pub use link::{LinkInfo, QueueDepth, SendError};
 pub use liveness::LOW_BANDWIDTH_RTT;
+pub use resolver::ResolvedNames;
+pub use tcp::{ParseProxyError, Proxy};

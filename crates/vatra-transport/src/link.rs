@@ -11,10 +11,12 @@ use tokio::sync::{mpsc, watch};
 use vatra_model::NodeKey;
 
 use crate::config::MeshLimits;
+use crate::connection::{ProcessId, Transport};
 use crate::counters::{Counters, LaneCounters};
 use crate::events::LinkId;
 use crate::frame::FRAME_HEADER_BYTES;
 use crate::lane::Lane;
+use crate::race::RouteSource;
 use crate::takeovers::Holders;
 
 pub(crate) mod tasks;
@@ -55,9 +57,15 @@ pub struct LinkInfo {
     pub node: NodeKey,
     /// Link id.
     pub link: LinkId,
-    /// Source address of the peer's packets.
+    /// Source address of the peer's packets, which may be that of a proxy.
     pub remote: SocketAddr,
-    /// This node's address, as observed by the peer.
+    /// Protocol that carries the link.
+    pub transport: Transport,
+    /// Whether this node dialled through its HTTP proxy.
+    pub is_proxied: bool,
+    /// Why the last attempt to move the link to a better route failed, in words.
+    pub route_failure: Option<String>,
+    /// The address of this node's listening socket as observed by the peer, if the link uses that socket.
     pub seen_at: Option<SocketAddr>,
     /// Whether this node initiated the connection.
     pub dialed_by_us: bool,
@@ -71,13 +79,28 @@ pub struct LinkInfo {
     pub queued: [QueueDepth; Lane::COUNT],
 }
 
+/// The ends of a link and the route between them.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LinkRoute {
+    pub(crate) node: NodeKey,
+    pub(crate) remote: SocketAddr,
+    pub(crate) transport: Transport,
+    /// The local end, if this node dialled.
+    pub(crate) source: Option<RouteSource>,
+}
+
 /// Shared state of one link.
 pub(crate) struct Link {
     pub(crate) id: LinkId,
     pub(crate) node: NodeKey,
     pub(crate) remote: SocketAddr,
     seen_at: OnceLock<SocketAddr>,
-    pub(crate) dialed_by_us: bool,
+    pub(crate) transport: Transport,
+    /// The local end of the route, if this node dialled.
+    pub(crate) source: Option<RouteSource>,
+    /// The peer's process, once it has identified itself.
+    pub(crate) process: OnceLock<ProcessId>,
+    route_failure: Mutex<Option<String>>,
     frame_bytes_max: usize,
     queues: [LaneQueue; Lane::COUNT],
     counters: Counters,
@@ -105,7 +128,8 @@ pub(crate) type LaneReceivers = [Option<mpsc::Receiver<Bytes>>; Lane::COUNT];
 
 impl Link {
     pub(crate) fn new(
-        (id, node, remote, dialed_by_us): (LinkId, NodeKey, SocketAddr, bool),
+        id: LinkId,
+        LinkRoute { node, remote, transport, source }: LinkRoute,
         limits: &MeshLimits,
         totals: Arc<Counters>,
     ) -> (Link, LaneReceivers) {
@@ -121,7 +145,10 @@ impl Link {
             node,
             remote,
             seen_at: OnceLock::new(),
-            dialed_by_us,
+            transport,
+            source,
+            process: OnceLock::new(),
+            route_failure: Mutex::new(None),
             frame_bytes_max: limits.frame_bytes_max,
             queues,
             counters: Counters::default(),
@@ -194,8 +221,16 @@ impl Link {
     }
 
     /// Records this node's address as observed by the peer. Only the first report is kept.
+    ///
+    /// The address of any socket but the listening one is ignored, because it cannot be dialled.
     pub(crate) fn set_seen_at(&self, address: SocketAddr) {
-        self.seen_at.get_or_init(|| address);
+        if self.transport == Transport::Quic && self.source.is_none_or(|source| source == RouteSource::Listener) {
+            self.seen_at.get_or_init(|| address);
+        }
+    }
+
+    pub(crate) fn set_route_failure(&self, failure: String) {
+        *self.route_failure.lock().unwrap_or_else(PoisonError::into_inner) = Some(failure);
     }
 
     pub(crate) fn has_been_up(&self) -> bool {
@@ -226,7 +261,7 @@ impl Link {
         self.ended.load(Ordering::Acquire)
     }
 
-    /// Returns whether every queued frame has been handed to QUIC.
+    /// Returns whether every queued frame has been handed to the transport.
     pub(crate) fn is_drained(&self) -> bool {
         self.queues.iter().all(|queue| queue.count.load(Ordering::Relaxed) == 0)
     }
@@ -243,7 +278,10 @@ impl Link {
             link: self.id,
             remote: self.remote,
             seen_at: self.seen_at.get().copied(),
-            dialed_by_us: self.dialed_by_us,
+            transport: self.transport,
+            is_proxied: self.source == Some(RouteSource::Proxy),
+            route_failure: self.route_failure.lock().unwrap_or_else(PoisonError::into_inner).clone(),
+            dialed_by_us: self.source.is_some(),
             since: up_since.unwrap_or(SystemTime::UNIX_EPOCH),
             rtt: Duration::from_micros(self.rtt_us.load(Ordering::Relaxed)),
             lanes: Lane::ALL.map(|lane| self.counters.read(lane)),
@@ -258,7 +296,8 @@ mod tests {
 
     fn link(limits: &MeshLimits) -> (Arc<Link>, LaneReceivers) {
         let remote = SocketAddr::from(([127, 0, 0, 1], 9));
-        let (link, outlets) = Link::new((LinkId(1), NodeKey([2; 32]), remote, true), limits, Arc::default());
+        let route = LinkRoute { node: NodeKey([2; 32]), remote, transport: Transport::Quic, source: None };
+        let (link, outlets) = Link::new(LinkId(1), route, limits, Arc::default());
         (Arc::new(link), outlets)
     }
 

@@ -3,9 +3,13 @@
 //! Any packet from the peer proves liveness, so a busy link needs no probes. After a period of silence, one node sends
 //! a datagram, which QUIC acknowledges (and follows up by itself if it is lost). A single probe and its acknowledgement
 //! therefore show both nodes that the link works. QUIC's idle timeout closes silently, so it would take twice as long
-//! when only one direction fails.
+//! when only one direction fails. On TCP, the probe is a ping of the session protocol.
+//!
+//! A link on which only small packets arrive is alive but makes no progress. It counts as stalled.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
+
+use crate::connection::{PathStats, Transport};
 
 /// Interval between liveness checks.
 pub(crate) const CHECK_INTERVAL: Duration = Duration::from_millis(200);
@@ -25,6 +29,11 @@ pub const LOW_BANDWIDTH_RTT: Duration = Duration::from_millis(400);
 const TIMEOUT_MIN: Duration = Duration::from_millis(2_200);
 const TIMEOUT_MARGIN: Duration = Duration::from_millis(400);
 
+/// Minimum liveness timeout on TCP, where one lost segment delays everything by the retransmission timeout.
+const TIMEOUT_MIN_TCP: Duration = Duration::from_secs(6);
+/// Time beyond the liveness timeout for which large packets must fail before a link counts as stalled.
+const STALL_MARGIN: Duration = Duration::from_secs(1);
+
 /// Result of a liveness check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LivenessAction {
@@ -34,6 +43,8 @@ pub(crate) enum LivenessAction {
     Probe,
     /// Close the link, because the peer has been silent for the given time.
     TimedOut(Duration),
+    /// Close the link, because large packets do not reach the peer.
+    Stalled,
 }
 
 /// Tracks how long one peer has been silent.
@@ -45,18 +56,24 @@ pub(crate) struct LivenessMonitor {
     silence: Duration,
     has_probed: bool,
     is_low_bandwidth: bool,
+    timeout_min: Duration,
     timeout: Duration,
+    /// Start of the current run of retransmissions, and the time for which it has been observed.
+    stall: Option<(Instant, Duration)>,
 }
 
 impl LivenessMonitor {
-    pub(crate) fn new(dialed_by_us: bool) -> LivenessMonitor {
+    pub(crate) fn new(dialed_by_us: bool, transport: Transport) -> LivenessMonitor {
+        let timeout_min = if transport == Transport::Quic { TIMEOUT_MIN } else { TIMEOUT_MIN_TCP };
         LivenessMonitor {
             dialed_by_us,
             packets: 0,
             silence: Duration::ZERO,
             has_probed: false,
             is_low_bandwidth: false,
-            timeout: TIMEOUT_MIN,
+            timeout_min,
+            timeout: timeout_min,
+            stall: None,
         }
     }
 
@@ -76,25 +93,28 @@ impl LivenessMonitor {
         should_probe
     }
 
-    /// Checks the link, given the time since the previous check and the cumulative count of received packets.
+    /// Checks the link, given the time since the previous check.
     ///
-    /// `min_rtt` classifies the link, and the current `rtt` determines how long an acknowledgement may take.
-    pub(crate) fn check(
-        &mut self,
-        elapsed: Duration,
-        packets: u64,
-        min_rtt: Duration,
-        rtt: Duration,
-    ) -> LivenessAction {
+    /// The minimum RTT classifies the link, and the current RTT determines how long an acknowledgement may take.
+    pub(crate) fn check(&mut self, elapsed: Duration, stats: PathStats) -> LivenessAction {
+        let PathStats { received: packets, rtt, min_rtt, retransmitting_since } = stats;
+        // Cap the elapsed time, so that suspension or CPU starvation of this process is not mistaken for a failure.
+        let elapsed = elapsed.min(CHECK_INTERVAL * 2);
         self.is_low_bandwidth = min_rtt >= LOW_BANDWIDTH_RTT;
         let probe_after = if self.is_low_bandwidth { PROBE_AFTER_LOW_BANDWIDTH } else { PROBE_AFTER };
-        self.timeout = TIMEOUT_MIN.max(probe_after + 4 * rtt + TIMEOUT_MARGIN);
+        self.timeout = self.timeout_min.max(probe_after + 4 * rtt + TIMEOUT_MARGIN);
+        self.stall = retransmitting_since.map(|since| match self.stall {
+            Some((known, observed)) if known == since => (since, observed + elapsed),
+            _ => (since, Duration::ZERO),
+        });
+        if self.stall.is_some_and(|(_, observed)| observed >= self.timeout + STALL_MARGIN) {
+            return LivenessAction::Stalled;
+        }
         if packets != self.packets {
             (self.packets, self.silence, self.has_probed) = (packets, Duration::ZERO, false);
             return LivenessAction::Wait;
         }
-        // Cap the elapsed time, so that suspension or CPU starvation of this process is not mistaken for peer silence.
-        self.silence += elapsed.min(CHECK_INTERVAL * 2);
+        self.silence += elapsed;
         if self.silence >= self.timeout {
             return LivenessAction::TimedOut(self.silence);
         }
@@ -113,15 +133,20 @@ mod tests {
 
     const MS: Duration = Duration::from_millis(1);
 
+    fn stats(received: u64, rtt: Duration) -> PathStats {
+        PathStats { received, rtt, min_rtt: rtt, retransmitting_since: None }
+    }
+
     /// Simulates a dead link. Returns the probe times and the timeout, in milliseconds since the last packet.
     fn simulate_dead_link(dialed_by_us: bool, rtt_ms: u32) -> (Vec<u128>, u128) {
-        let mut silence = LivenessMonitor::new(dialed_by_us);
+        let mut silence = LivenessMonitor::new(dialed_by_us, Transport::Quic);
         let (mut at, mut probes) = (Duration::ZERO, Vec::new());
-        assert_eq!(silence.check(CHECK_INTERVAL, 7, rtt_ms * MS, rtt_ms * MS), LivenessAction::Wait);
+        assert_eq!(silence.check(CHECK_INTERVAL, stats(7, rtt_ms * MS)), LivenessAction::Wait);
         loop {
             at += CHECK_INTERVAL;
-            match silence.check(CHECK_INTERVAL, 7, rtt_ms * MS, rtt_ms * MS) {
+            match silence.check(CHECK_INTERVAL, stats(7, rtt_ms * MS)) {
                 LivenessAction::Wait => {}
+                LivenessAction::Stalled => panic!("nothing was retransmitted"),
                 LivenessAction::Probe => probes.push(at.as_millis()),
                 LivenessAction::TimedOut(silence) => {
                     assert_eq!(silence, at);
@@ -142,11 +167,11 @@ mod tests {
 
     #[test]
     fn any_packet_resets_silence() {
-        let mut silence = LivenessMonitor::new(true);
+        let mut silence = LivenessMonitor::new(true, Transport::Quic);
         for packets in 1..100 {
             for _ in 0..4 {
                 assert_eq!(
-                    silence.check(CHECK_INTERVAL, packets, MS, MS),
+                    silence.check(CHECK_INTERVAL, stats(packets, MS)),
                     LivenessAction::Wait,
                     "a busy link must not be probed"
                 );
@@ -154,7 +179,7 @@ mod tests {
             assert!(silence.is_recently_seen());
         }
         for _ in 0..4 {
-            silence.check(2 * CHECK_INTERVAL, 99, MS, MS);
+            silence.check(2 * CHECK_INTERVAL, stats(99, MS));
         }
         assert!(!silence.is_recently_seen());
     }
@@ -162,10 +187,9 @@ mod tests {
     #[test]
     fn early_probe_is_sent_once_by_dialler_except_on_low_bandwidth_link() {
         let probes_early = |dialed_by_us, rtt_ms: u32, checks| {
-            let mut silence = LivenessMonitor::new(dialed_by_us);
-            (0..=checks).for_each(|_| {
-                assert_eq!(silence.check(CHECK_INTERVAL, 7, rtt_ms * MS, rtt_ms * MS), LivenessAction::Wait)
-            });
+            let mut silence = LivenessMonitor::new(dialed_by_us, Transport::Quic);
+            (0..=checks)
+                .for_each(|_| assert_eq!(silence.check(CHECK_INTERVAL, stats(7, rtt_ms * MS)), LivenessAction::Wait));
             [silence.probe_early(), silence.probe_early()]
         };
         assert_eq!(probes_early(true, 1, 3), [true, false]);
@@ -175,10 +199,24 @@ mod tests {
     }
 
     #[test]
+    fn only_uninterrupted_retransmission_stalls_link() {
+        let start = Instant::now();
+        let stalls_after = |since: &dyn Fn(u32) -> Instant| {
+            let mut monitor = LivenessMonitor::new(true, Transport::Quic);
+            (0..100).find(|check| {
+                let stats = PathStats { retransmitting_since: Some(since(*check)), ..stats((*check).into(), MS) };
+                monitor.check(CHECK_INTERVAL, stats) == LivenessAction::Stalled
+            })
+        };
+        assert_eq!(stalls_after(&|_| start).map(|checks| checks * CHECK_INTERVAL), Some(3_200 * MS));
+        assert_eq!(stalls_after(&|check| start + check * MS), None, "a busy link always has packets in flight");
+    }
+
+    #[test]
     fn local_suspension_does_not_count_as_peer_silence() {
-        let mut silence = LivenessMonitor::new(true);
-        silence.check(CHECK_INTERVAL, 1, MS, MS);
-        assert_eq!(silence.check(Duration::from_secs(60), 1, MS, MS), LivenessAction::Wait);
-        assert_eq!(silence.check(CHECK_INTERVAL, 2, MS, MS), LivenessAction::Wait);
+        let mut silence = LivenessMonitor::new(true, Transport::Quic);
+        silence.check(CHECK_INTERVAL, stats(1, MS));
+        assert_eq!(silence.check(Duration::from_secs(60), stats(1, MS)), LivenessAction::Wait);
+        assert_eq!(silence.check(CHECK_INTERVAL, stats(2, MS)), LivenessAction::Wait);
     }
 }

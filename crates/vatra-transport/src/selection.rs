@@ -4,7 +4,7 @@
 //! Both nodes dial, so a pair may have several connections. The node with the smaller key is the *selector*: it opens
 //! its lanes on one connection and closes the others. The other node opens its lanes on the connection on which the
 //! selector's streams arrive. Because only one node decides, the two cannot disagree, and a late dial does not disrupt
-//! a working link.
+//! a working link. A connection that either node marks as a migration replaces the link at once.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -59,7 +59,8 @@ pub(crate) struct ConnectionSelector {
 #[derive(Debug)]
 struct Connection {
     node: NodeKey,
-    since: Instant,
+    /// Time by which the link must be up.
+    setup_deadline: Instant,
     up_since: Option<Instant>,
 }
 
@@ -99,8 +100,7 @@ impl ConnectionSelector {
         dialed_by_us: bool,
         is_protected: bool,
     ) -> Vec<Action> {
-        let connection = Connection { node, since: now, up_since: None };
-        self.connections.insert(link, connection);
+        self.insert(now, link, node);
         if !self.is_selector(node) {
             return Vec::new();
         }
@@ -114,6 +114,29 @@ impl ConnectionSelector {
             }
             Some(_) => self.close(link, CloseReason::Duplicate),
         }
+    }
+
+    /// Handles a newly established connection that is meant to replace the link to `node` with a better route.
+    ///
+    /// If both nodes migrate at once, the second connection finds a new link and is closed.
+    pub(crate) fn migrated(&mut self, now: Instant, link: LinkId, node: NodeKey) -> Vec<Action> {
+        let current = self.selected(&node).filter(|current| self.has_outlived_dial_race(now, *current));
+        let Some(current) = current.filter(|_| self.is_selector(node)) else {
+            return self.established(now, link, node, true, false);
+        };
+        self.insert(now, link, node);
+        let mut actions = self.close(current, CloseReason::Down(DownReason::Migrated));
+        actions.extend(self.select(node, link));
+        actions
+    }
+
+    /// Gives a connection on a slow path more time to become a link.
+    pub(crate) fn extend_setup(&mut self, link: LinkId, by: Duration) {
+        self.connections.entry(link).and_modify(|connection| connection.setup_deadline += by);
+    }
+
+    fn insert(&mut self, now: Instant, link: LinkId, node: NodeKey) {
+        self.connections.insert(link, Connection { node, setup_deadline: now + self.setup_timeout, up_since: None });
     }
 
     /// Handles a stream opened by the peer. Returns whether to accept the stream, and the actions to perform.
@@ -177,7 +200,7 @@ impl ConnectionSelector {
         let late: Vec<LinkId> = self
             .connections
             .iter()
-            .filter(|(_, connection)| connection.is_forming() && connection.since + self.setup_timeout <= now)
+            .filter(|(_, connection)| connection.is_forming() && connection.setup_deadline <= now)
             .map(|(&link, _)| link)
             .collect();
         late.into_iter().flat_map(|link| self.close(link, CloseReason::SetupTimeout)).collect()
@@ -188,7 +211,7 @@ impl ConnectionSelector {
         self.connections
             .values()
             .filter(|connection| connection.is_forming())
-            .map(|connection| connection.since + self.setup_timeout)
+            .map(|connection| connection.setup_deadline)
             .min()
     }
 

@@ -10,6 +10,7 @@ mod charter_heads;
 mod draft_sections;
 mod lab;
 mod member;
+pub(crate) mod node_register;
 pub(crate) mod passphrase;
 mod signing_log;
 

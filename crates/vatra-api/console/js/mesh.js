@@ -9,8 +9,8 @@ import { peersOf } from './peers.js';
 import { radar, radarLegend } from './radar.js';
 import { formatAgo, formatSeconds, formatTime } from './time.js';
 
-const COLUMNS = [[t('common.member')], [t('mesh.link')], [t('mesh.roundTrip'), 'number-cell'], [t('mesh.linkType')],
-  [t('mesh.since')], [t('mesh.toReceive')], [t('mesh.toSend')]];
+const COLUMNS = [[t('common.member')], [t('mesh.link')], [t('mesh.transport')],
+  [t('mesh.roundTrip'), 'number-cell'], [t('mesh.linkType')], [t('mesh.since')], [t('mesh.toReceive')], [t('mesh.toSend')]];
 
 function summary() {
   const others = otherMembers();
@@ -46,6 +46,7 @@ function peerRow(peer) {
     h('th', { scope: 'row' }, h('b', peer.label), peer.name !== peer.label && peer.name),
     h('td', { class: isOff && 'strong', title: peer.reason },
       peer.isCut ? t('mesh.duringDrill', { state: linkLabel(peer) }) : linkLabel(peer)),
+    h('td', peer.transports.map(transport => label('transport', transport)).join(', ') || '–'),
     h('td', { class: 'number-cell' }, rtt === null ? '–' : t('duration.milliseconds', { milliseconds })),
     h('td', peer.cost === 'metered' ? h('b', cost) : cost),
     h('td', formatTime(peer.since)),

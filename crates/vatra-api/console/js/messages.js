@@ -357,6 +357,7 @@ export const MESSAGES = {
   'mesh.digest': 'Digest {digest}',
   'mesh.digestTooltip': 'Nodes with the same data have the same digest',
   'mesh.link': 'Link',
+  'mesh.transport': 'Transport',
   'mesh.roundTrip': 'Round trip',
   'mesh.linkType': 'Type',
   'mesh.since': 'Since',
@@ -632,6 +633,10 @@ export const MESSAGES = {
   'linkCost.lan': 'LAN',
   'linkCost.wan': 'WAN',
   'linkCost.metered': 'Metered',
+
+  'transport.quic': 'QUIC',
+  'transport.tcp': 'TCP',
+  'transport.websocket': 'WebSocket',
 
   'storeState.ok': 'OK',
   'storeState.read-only': 'Read-only',

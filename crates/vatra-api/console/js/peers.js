@@ -10,7 +10,8 @@ const minimum = values => values.reduce((best, value) =>
 
 /**
  * Converts a response from `/mesh` to `peers` and `remoteLinks` (the links between peers). Each peer has its fields
- * from `/status` and `{ id, label, name, rtt, distance, cost, relays, lacks, isUp, isCut, isUnreachable, isObserver }`.
+ * from `/status` and `{ id, label, name, rtt, distance, cost, transports, relays, lacks, isUp, isCut, isUnreachable,
+ * isObserver }`.
  * A member's round-trip time and backlog are the minimum over its nodes.
  */
 export function peersOf(mesh) {
@@ -35,6 +36,7 @@ export function peersOf(mesh) {
     peer.isUp = up.length > 0;
     peer.isUnreachable = peer.reachability === 'unreachable';
     peer.rtt = minimum(up.map(link => link.rtt_ms));
+    peer.transports = [...new Set(up.map(link => link.transport))].sort();
     peer.relays = [];
     peer.distance = peer.rtt ?? DEFAULT_RTT_MS;
     peer.cost = links.find(link => [link.from, link.to].includes(self) && link.ends.includes(peer))?.cost ?? null;

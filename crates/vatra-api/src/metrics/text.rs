@@ -159,6 +159,12 @@ pub(crate) fn status_metrics(status: &Status) -> Registry {
         "1 if this node has a direct link to a node of the member",
         reached(Reachability::Linked),
     );
+    let links = Family::<Vec<(&str, String)>, Gauge>::default();
+    for (link, transport) in status.links.iter().filter_map(|link| Some((link, link.transport?))) {
+        let (member, node) = (link.member.to_string(), link.name.clone().unwrap_or_else(|| link.node.short()));
+        links.get_or_create(&vec![("member", member), ("node", node), ("transport", transport.as_str().into())]).set(1);
+    }
+    registry.register("link_transport", "1 for each established link, with the protocol that carries it", links);
     let findings = Family::<FindingLabels, Gauge>::default();
     for issue in &status.issues {
         let label = FindingLabels { code: issue.code, severity: issue.severity.as_str() };

@@ -112,6 +112,12 @@ impl Tls {
         self.current().error.clone()
     }
 
+    /// Returns the configuration for a new connection, or `None` if no certificate has loaded. It may read the files.
+    #[must_use]
+    pub fn server_config(&self) -> Option<Arc<ServerConfig>> {
+        self.current().loaded.as_ref().map(|loaded| Arc::clone(&loaded.config))
+    }
+
     /// Checks the files immediately and reloads them if they have changed.
     pub fn refresh(&self) {
         drop(self.reload_if_stale(Duration::ZERO));
@@ -141,7 +147,7 @@ impl Tls {
             Err(error) => {
                 let error = Some(error.to_string());
                 if error != current.error {
-                    tracing::warn!(error, "failed to load API certificate, keeping the previous one if any");
+                    tracing::warn!(error, "failed to load TLS certificate, keeping the previous one if any");
                 }
                 current.error = error;
             }
@@ -158,8 +164,7 @@ impl Tls {
             let _best_effort = stream.write_all(&problem.into_raw_response()).await;
             return None;
         }
-        let config = move || self.current().loaded.as_ref().map(|loaded| Arc::clone(&loaded.config));
-        let config = tokio::task::spawn_blocking(config).await.ok()??;
+        let config = tokio::task::spawn_blocking(move || self.server_config()).await.ok()??;
         let handshake = TlsAcceptor::from(config).accept(stream).await;
         handshake.inspect_err(|error| tracing::debug!(%error, "TLS handshake with API client failed")).ok()
     }

@@ -9,7 +9,7 @@ use crate::ids::{Incarnation, LogId, NodeKey};
 use crate::keys::{LABEL_BEACON, Public, Secret, SignatureBytes, VerifyError};
 use crate::time::WallMs;
 
-/// Maximum number of addresses in one beacon.
+/// Maximum number of addresses of each kind in one beacon.
 pub const BEACON_ADDRESSES_MAX: usize = 4;
 
 /// A node's announcement of its neighbours and its replication state.
@@ -35,6 +35,9 @@ pub struct Beacon {
     pub charter_state: [u8; 8],
     /// Addresses of the node as observed by its peers. At most [`BEACON_ADDRESSES_MAX`].
     pub addresses: Vec<SocketAddr>,
+    /// Addresses of the node's network interfaces, which only the other nodes of its site dial. At most
+    /// [`BEACON_ADDRESSES_MAX`].
+    pub lan_addresses: Vec<SocketAddr>,
     /// The node's active links.
     pub neighbours: Vec<Neighbour>,
     /// Whether the node's store accepts writes.

@@ -19,6 +19,8 @@ impl NodeConfig {
         let on_restart = [
             ("node.certificate", self.certificate == newer.certificate),
             ("mesh.listen", self.mesh.listen == newer.mesh.listen),
+            ("mesh.announce_lan", self.mesh.announces_lan == newer.mesh.announces_lan),
+            ("mesh (fallback settings)", self.mesh.fallback == newer.mesh.fallback),
             ("api.listen", self.api.listen == newer.api.listen),
             ("api.tls", self.api.tls == newer.api.tls),
             ("store", self.store == newer.store),

@@ -34,7 +34,7 @@ pub struct NodePlan {
     pub site: String,
     /// Node name.
     pub node: String,
-    /// UDP address to listen on for links.
+    /// UDP and TCP address to listen on for links.
     pub mesh: SocketAddr,
     /// TCP address to serve the API on.
     pub api: SocketAddr,
@@ -163,7 +163,7 @@ pub fn random_token() -> anyhow::Result<String> {
 pub struct PeerAddition {
     /// Node certificate of the peer.
     pub certificate: SignedCertificate,
-    /// UDP address of the peer.
+    /// Address of the peer.
     pub address: DialAddress,
     /// Whether this node dials the peer.
     pub dial: bool,

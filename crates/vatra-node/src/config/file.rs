@@ -13,7 +13,7 @@ use vatra_model::certificate::{CERTIFICATE_BYTES_MAX, SignedCertificate, check_n
 use vatra_model::charter::Charter;
 use vatra_model::{MemberCode, NodeKey};
 use vatra_sinks::Destination;
-use vatra_transport::ParseAddressError;
+use vatra_transport::{ParseAddressError, Proxy};
 
 use super::error::ConfigError;
 use super::schema::{self, Integer, Raw, RawPeer, RawTls};
@@ -21,8 +21,8 @@ use super::source::Source;
 use super::tokens::add_tokens;
 use super::values::{EngineKind, LogLevel, PeerSource};
 use super::{
-    ApiConfig, CHARTER_FILE, CONFIG_FILE, KEY_FILE, LimitsConfig, MeshConfig, PeerConfig, StoreConfig, TlsConfig,
-    TokenConfig,
+    ApiConfig, CHARTER_FILE, CONFIG_FILE, FallbackSettings, KEY_FILE, LimitsConfig, MeshConfig, PeerConfig,
+    ProxySetting, StoreConfig, TlsConfig, TokenConfig,
 };
 use crate::config::keys::Purpose;
 
@@ -96,10 +96,12 @@ impl ConfigFile {
         Ok(Identity { name, member, site, key_file, charter_file, certificate })
     }
 
-    /// Returns the `[mesh]` section.
-    pub fn mesh(&self) -> Result<MeshConfig, ConfigError> {
+    /// Returns the `[mesh]` section, resolving relative paths against `dir`.
+    pub fn mesh(&self, dir: &Path) -> Result<MeshConfig, ConfigError> {
         let peers = self.raw.mesh.peers.as_ref();
         Ok(MeshConfig {
+            announces_lan: self.raw.mesh.announce_lan.unwrap_or(true),
+            fallback: Some(self.fallback(dir)?).filter(|_| self.raw.mesh.fallback.unwrap_or(true)),
             listen: self.address("mesh.listen", &self.raw.mesh.listen)?,
             peers: self.source.enum_value(
                 "mesh.peers",
@@ -108,6 +110,38 @@ impl ConfigFile {
                 PeerSource::parse,
                 PeerSource::NAMES,
             )?,
+        })
+    }
+
+    fn fallback(&self, dir: &Path) -> Result<FallbackSettings, ConfigError> {
+        let mesh = &self.raw.mesh;
+        let proxy = match &mesh.proxy {
+            None => ProxySetting::Environment,
+            Some(url) if url.get_ref().is_empty() => ProxySetting::Disabled,
+            Some(url) => match Proxy::new(url.get_ref(), &mesh.no_proxy.join(",")) {
+                Ok(proxy) => ProxySetting::Configured(proxy),
+                Err(error) => return Err(self.source.secret_error("mesh.proxy", url, error)),
+            },
+        };
+        let ip = |raw: &Spanned<String>| {
+            raw.get_ref().parse().map_err(|_| self.error("mesh.reverse_proxies", raw, "expected an IP address"))
+        };
+        let tls = mesh.tls.as_ref().map(|raw| {
+            let files = TlsFiles {
+                certificate: dir.join(&raw.certificate_file),
+                key: dir.join(&raw.key_file),
+                client_ca: None,
+            };
+            Ok(TlsConfig {
+                listen: self.address("mesh.tls.listen", &raw.listen)?,
+                certificate: Arc::new(Tls::open(files)),
+            })
+        });
+        Ok(FallbackSettings {
+            proxy,
+            ca_file: mesh.ca_file.as_ref().map(|file| dir.join(file)),
+            reverse_proxies: mesh.reverse_proxies.iter().map(ip).collect::<Result<_, _>>()?,
+            tls: tls.transpose()?,
         })
     }
 

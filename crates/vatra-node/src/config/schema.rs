@@ -75,17 +75,55 @@ pub(super) struct RawNode {
     pub charter_file: Option<Spanned<String>>,
 }
 
-/// Links to other nodes.
+/// Links to other nodes; see [Network requirements](../operations/network.md). A change to any key except `peers` requires
+/// a restart.
 #[derive(Debug, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub(super) struct RawMesh {
-    /// UDP address for QUIC links, such as `0.0.0.0:4100`. A change requires a restart.
+    /// UDP and TCP address for links, such as `0.0.0.0:4100`.
     #[cfg_attr(test, schemars(with = "String"))]
     pub listen: Spanned<String>,
     /// Nodes to link with: every node that a member has certified (`charter`), or only those in `[[peer]]` (`listed`).
     #[cfg_attr(test, schemars(with = "Option<String>", extend("enum" = PeerSource::NAMES, "default" = PeerSource::Charter.as_str())))]
     pub peers: Option<Spanned<String>>,
+    /// Whether to announce this host's interface addresses while the site has other nodes. All members can read them.
+    #[cfg_attr(test, schemars(extend("default" = true)))]
+    pub announce_lan: Option<bool>,
+    /// Whether to accept and dial links over TCP and WebSocket when QUIC does not work.
+    #[cfg_attr(test, schemars(extend("default" = true)))]
+    pub fallback: Option<bool>,
+    /// HTTP proxy for outgoing links, such as `http://USER:PASSWORD@proxy.example.org:3128`, or `""` for none. If it is not
+    /// set, the environment variables `HTTPS_PROXY` and `NO_PROXY` apply.
+    #[cfg_attr(test, schemars(with = "Option<String>"))]
+    pub proxy: Option<Spanned<String>>,
+    /// Domains, addresses and networks that are never dialled through `proxy`, such as `["10.0.0.0/8", ".example.org"]`.
+    #[serde(default)]
+    pub no_proxy: Vec<String>,
+    /// Path of CA certificates in PEM format that are trusted for `wss://` addresses and `https://` proxies, in addition
+    /// to those of the system.
+    pub ca_file: Option<String>,
+    /// IP addresses of reverse proxies in front of this node, which may open many connections. Loopback addresses always
+    /// may.
+    #[serde(default)]
+    #[cfg_attr(test, schemars(with = "Vec<String>"))]
+    pub reverse_proxies: Vec<Spanned<String>>,
+    pub tls: Option<RawMeshTls>,
+}
+
+/// Optional port on which the node accepts `wss://` links without a reverse proxy. A renewed certificate in the same files
+/// is loaded automatically.
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields)]
+pub(super) struct RawMeshTls {
+    /// TCP address of the port, such as `0.0.0.0:443`.
+    #[cfg_attr(test, schemars(with = "String"))]
+    pub listen: Spanned<String>,
+    /// Path of the certificate chain in PEM format, with the node's certificate first.
+    pub certificate_file: String,
+    /// Path of the private key in PEM format.
+    pub key_file: String,
 }
 
 /// HTTP API and web console.
@@ -179,7 +217,7 @@ pub(super) struct RawPeer {
     /// Certificate of the peer in base64, as printed by `vatra node show`.
     #[cfg_attr(test, schemars(with = "String"))]
     pub certificate: Spanned<String>,
-    /// UDP address of the peer, such as `192.0.2.7:4100` or `node.example.org:4100`. A host name is resolved again for
+    /// Address of the peer, such as `node.example.org:4100` or `wss://node.example.org`. A host name is resolved again for
     /// each connection attempt, and all its addresses are tried.
     #[cfg_attr(test, schemars(with = "String"))]
     pub address: Spanned<String>,

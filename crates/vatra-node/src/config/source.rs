@@ -48,12 +48,20 @@ impl Source {
     }
 
     pub(super) fn error<T>(&self, key: &str, raw: &Spanned<T>, allowed: impl Display) -> ConfigError {
-        let span = raw.span();
+        self.value_error(key, raw.span().start, abbreviate(self.text.get(raw.span()).unwrap_or_default()), allowed)
+    }
+
+    /// Like [`Source::error`], for a value that may contain a password and must not be repeated.
+    pub(super) fn secret_error<T>(&self, key: &str, raw: &Spanned<T>, allowed: impl Display) -> ConfigError {
+        self.value_error(key, raw.span().start, "(hidden)".to_owned(), allowed)
+    }
+
+    fn value_error(&self, key: &str, offset: usize, value: String, allowed: impl Display) -> ConfigError {
         ConfigError::Value {
             file: self.path.clone(),
-            line: line_of(&self.text, span.start),
+            line: line_of(&self.text, offset),
             key: key.to_owned(),
-            value: abbreviate(self.text.get(span).unwrap_or_default()),
+            value,
             allowed: allowed.to_string(),
         }
     }

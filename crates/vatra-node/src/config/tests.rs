@@ -24,11 +24,23 @@ fn load_error(dir: &Path, from: &str, to: &str) -> String {
 }
 
 #[test]
+fn invalid_mesh_settings_are_rejected_without_showing_password() {
+    let (_home, dir) = lab();
+    let error = load_error(&dir, "[mesh]\n", "[mesh]\nproxy = 'socks5://user:s3cret@proxy.example:1080'\n");
+    assert!(error.contains("mesh.proxy") && error.contains("HTTP proxy") && !error.contains("s3cret"), "{error}");
+    let error = load_error(&dir, "[mesh]\n", "[mesh]\nreverse_proxies = ['proxy.example']\n");
+    assert!(error.contains("mesh.reverse_proxies") && error.contains("expected an IP address"), "{error}");
+}
+
+#[test]
 fn lab_node_loads_with_defaults() {
     let (_home, dir) = lab();
     let config = NodeConfig::load(&dir).unwrap();
     assert_eq!((config.name.as_str(), config.site.as_str(), config.member.as_str()), ("ua-1", "ua", "UA"));
-    assert_eq!(config.mesh, MeshConfig { listen: "127.0.0.1:4100".parse().unwrap(), peers: PeerSource::Listed });
+    let fallback =
+        Some(FallbackSettings { proxy: ProxySetting::Environment, ca_file: None, reverse_proxies: vec![], tls: None });
+    let listen = "127.0.0.1:4100".parse().unwrap();
+    assert_eq!(config.mesh, MeshConfig { listen, peers: PeerSource::Listed, announces_lan: true, fallback });
     assert_eq!(config.api.listen.to_string(), "127.0.0.1:4101");
     assert_eq!(config.api.tokens.len(), 1);
     assert_eq!((config.api.tokens[0].role, config.api.tokens[0].tlp), (TokenRole::Admin, Tlp::Red));

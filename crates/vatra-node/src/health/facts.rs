@@ -43,6 +43,8 @@ pub(crate) struct Facts {
     pub peers: Vec<NodeKey>,
     /// Whether the node dials no peers, because none are listed and it does not take them from the charter.
     pub has_no_peers: bool,
+    /// The state of the links and listeners. Empty for a stopped node.
+    pub network: super::NetworkFacts,
     /// Node keys, this node's or a peer's, that two processes are using at once.
     pub shared_keys: Vec<SharedKey>,
     /// The API's TLS certificate, if TLS is enabled.

@@ -50,6 +50,12 @@ impl Collector for MeshCollector {
             ("vatra_mesh_dials", "Outgoing connection attempts", totals.dials),
             ("vatra_mesh_dials_failed", "Outgoing connection attempts that failed", totals.dials_failed),
             ("vatra_mesh_refused", "Connections that were rejected", totals.rejected),
+            ("vatra_mesh_rejected_packets", "UDP datagrams that belong to no connection", totals.packets_rejected),
+            (
+                "vatra_mesh_rejected_handshakes",
+                "Incoming handshakes that failed or exceeded a limit",
+                totals.handshakes_rejected,
+            ),
         ] {
             let counter = ConstCounter::new(value);
             counter.encode(encoder.encode_descriptor(name, help, None, counter.metric_type())?)?;

@@ -11,6 +11,7 @@ use vatra_model::{LogId, MemberCode};
 use vatra_projection::incarnations::REVEALED;
 
 use super::{Facts, FindingExt, Findings, IncarnationInfo, RevokedEntries, finding};
+use crate::site::host::is_sibling;
 
 /// Replication lag at which a warning is raised, in seconds.
 const LAG_WARNING_SECONDS: u64 = 60;
@@ -143,7 +144,7 @@ fn report_unreachable_member(member: &MemberStatus, findings: &mut Findings) {
     let reason = member.reason.as_ref().map_or_else(String::new, |reason| format!(" (last error: {reason})"));
     let (message, remedy) = if member.nodes.is_empty() {
         (
-            format!("no node of {code} has been seen since this node started"),
+            format!("no node of {code} has been seen since this node started{reason}"),
             format!(
                 "ask {code} whether its nodes are running and at which addresses; first contact uses the addresses \
                  in the charter"
@@ -159,8 +160,8 @@ fn report_unreachable_member(member: &MemberStatus, findings: &mut Findings) {
                     .to_owned()
             } else {
                 format!(
-                    "ask {code} whether its nodes are running; check addresses, firewalls and UDP in both \
-                         directions; pass on urgent alerts by telephone"
+                    "ask {code} whether its nodes are running; check addresses, DNS and firewalls in \
+                         both directions; pass on urgent alerts by telephone"
                 )
             },
         )
@@ -181,15 +182,22 @@ fn check_node(facts: &Facts, member: &MemberStatus, node: &NodeStatus, in_grace_
     let is_down = matches!(node.reachability, Reachability::Relayed | Reachability::Unreachable);
     if is_peer && is_down && !in_grace_period && !facts.cuts_off(member) {
         let reason = node.reason.as_ref().map_or_else(String::new, |reason| format!(" (last error: {reason})"));
-        let fallback = if node.reachability == Reachability::Relayed {
-            "other nodes are relaying its entries"
+        let certificate = |key| facts.received_certificates.iter().find(|certificate| certificate.key == key);
+        let (own, other) = (facts.certificates.first(), certificate(node.node));
+        let (severity, effect) = if node.reachability == Reachability::Unreachable {
+            (Warning, "it is not reachable through other nodes either")
+        } else if own.zip(other).is_some_and(|(own, other)| is_sibling(own, other)) {
+            (
+                Warning,
+                "other nodes are relaying its entries, but the nodes of a site need direct links to agree on claims",
+            )
         } else {
-            "it is not reachable through other nodes either"
+            (Note, "other nodes are relaying its entries")
         };
-        let message = format!("the link to {name} is down{reason}; {fallback}");
-        let remedy =
-            "check that the node is running and that UDP passes in both directions; this node reconnects automatically";
-        findings.add(finding(Warning, "link-down", message, remedy).about(&name).since(node.since));
+        let message = format!("the link to {name} is down{reason}; {effect}");
+        let remedy = "check that the node is running and that its mesh port is open for UDP and TCP; this node reconnects \
+             automatically";
+        findings.add(finding(severity, "link-down", message, remedy).about(&name).since(node.since));
     }
 }
 

@@ -117,6 +117,7 @@ fn collect_facts(config: NodeConfig, stored: Option<StoppedStore>, exists: bool)
         revoked: stored.revoked,
         members: Vec::new(),
         peers: config.peer_keys().collect(),
+        network: Default::default(),
         has_no_peers: config.has_no_peers(),
         shared_keys: Vec::new(),
         api_certificate: ApiCertificate::of(&config),

@@ -82,6 +82,7 @@ fn healthy() -> Facts {
         ],
         peers: vec![PEER],
         has_no_peers: false,
+        network: Default::default(),
         received_certificates: certificates.clone(),
         certificates,
         not_admitted: None,
@@ -332,11 +333,33 @@ fn unreachable_members_are_reported_with_start_time() {
         &[(Note, "drill")],
     );
     check(|facts| facts.members[0].nodes.clear(), &[]);
+    check(|facts| facts.members[0] = member("LT", node("lt-1", PEER, Reachability::Relayed)), &[(Note, "link-down")]);
     check(
-        |facts| facts.members[0] = member("LT", node("lt-1", PEER, Reachability::Relayed)),
+        |facts| {
+            facts.members[2].nodes.push(node("ua-2", PEER, Reachability::Relayed));
+            facts.received_certificates[1] = certificate("UA", "ua-2", PEER);
+            facts.certificates.truncate(1);
+        },
         &[(Warning, "link-down")],
     );
     check(|facts| facts.members[1] = member("PL", node("pl-1", NodeKey([3; 32]), Reachability::Relayed)), &[]);
+}
+
+#[test]
+fn node_that_reaches_no_member_is_critical_unless_drill_or_brief() {
+    let is_isolated = |change: &dyn Fn(&mut Facts)| {
+        let mut facts = healthy();
+        facts.members[0] = member("LT", node("lt-1", PEER, Reachability::Unreachable));
+        facts.members[1] = member("PL", node("pl-1", NodeKey([3; 32]), Reachability::Unreachable));
+        change(&mut facts);
+        diagnose(&facts).findings.iter().any(|found| (found.severity, found.code) == (Critical, "isolated"))
+    };
+    assert!(is_isolated(&|_| ()));
+    assert!(is_isolated(&|facts| facts.members.iter_mut().for_each(|member| member.since = None)));
+    assert!(!is_isolated(&|facts| facts.members[0].since = Some(ago(5_000))));
+    assert!(!is_isolated(&|facts| drop(facts.members.drain(..2))), "a federation of one member");
+    let drill = CutStatus { members: vec![code("LT")], since: NOW, until: NOW, reason: "r".into(), by: "b".into() };
+    assert!(!is_isolated(&|facts| facts.cuts = vec![drill.clone()]));
 }
 
 #[test]

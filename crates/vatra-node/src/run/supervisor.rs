@@ -86,7 +86,10 @@ pub(super) fn start_threads(
     let link_events =
         lifecycle::run(link_events, control, control_ingest, shared.mailbox.clone(), shared.links.clone());
     task("the link event task", Box::pin(link_events));
-    task("the RTT reporting task", Box::pin(lifecycle::report_links(mesh.clone(), shared.mailbox.clone())));
+    task(
+        "the RTT reporting task",
+        Box::pin(lifecycle::report_links(mesh.clone(), shared.clone(), config.mesh.announces_lan)),
+    );
     task("the serial number task", Box::pin(shared.serials.clone().run(shared.clone(), me.clone())));
     task("the claim notification task", Box::pin(forward_claim_changes(shared.clone())));
     task("the claim erasure task", Box::pin(erase_claims(shared.clone())));

@@ -1,7 +1,8 @@
 //! Persistent address book with the last known addresses of other nodes.
 //!
 //! The addresses in the charter can become outdated, and a node that moves announces its new address only over its
-//! existing links. Saving the announcements lets this node reconnect after a restart.
+//! existing links. Saving the announcements lets this node reconnect after a restart. The last good addresses of host
+//! names are saved too, so that a restart during a DNS outage does not isolate the node.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -10,9 +11,12 @@ use std::time::{Duration, Instant};
 use vatra_model::{MemberCode, NodeKey, codec};
 use vatra_replica::Trust;
 use vatra_store::{Commit, MetaKey, Reader};
+use vatra_transport::ResolvedNames;
 
 /// Key of the store row that contains the address book.
 pub(crate) const ADDRESS_BOOK_KEY: MetaKey = MetaKey::new("whereabouts");
+/// Key of the store row that contains the addresses of host names.
+pub(crate) const RESOLVED_NAMES_KEY: MetaKey = MetaKey::new("resolved-names");
 /// Minimum interval between writes. Address changes tend to come in bursts, so they are batched.
 const WRITE_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -23,6 +27,7 @@ type Row = (NodeKey, (MemberCode, Vec<SocketAddr>));
 #[derive(Debug)]
 pub(crate) struct AddressBook {
     nodes: BTreeMap<NodeKey, (MemberCode, Vec<SocketAddr>)>,
+    names: ResolvedNames,
     is_dirty: bool,
     last_write: Option<Instant>,
 }
@@ -41,15 +46,13 @@ impl AddressBook {
         let row = |(node, member, addresses): (NodeKey, String, Vec<SocketAddr>)| -> Option<Row> {
             Some((node, (member.parse().ok()?, addresses)))
         };
-        Ok(AddressBook { nodes: rows.into_iter().filter_map(row).collect(), is_dirty: false, last_write: None })
+        let names = reader.meta(RESOLVED_NAMES_KEY)?.and_then(|bytes| codec::decode(&bytes, "resolved names").ok());
+        let (nodes, names) = (rows.into_iter().filter_map(row).collect(), names.unwrap_or_default());
+        Ok(AddressBook { nodes, names, is_dirty: false, last_write: None })
     }
 
     /// Records the currently announced addresses, and removes nodes that the charter no longer admits.
-    pub(crate) fn learn<'a>(
-        &mut self,
-        trust: &Trust,
-        announced: impl Iterator<Item = (&'a NodeKey, &'a [SocketAddr])>,
-    ) {
+    pub(crate) fn learn(&mut self, trust: &Trust, announced: impl Iterator<Item = (NodeKey, Vec<SocketAddr>)>) {
         let charter = trust.charter();
         let before = self.nodes.len();
         self.nodes.retain(|node, (member, _)| {
@@ -57,13 +60,27 @@ impl AddressBook {
         });
         self.is_dirty |= self.nodes.len() != before;
         for (node, addresses) in announced.filter(|(_, addresses)| !addresses.is_empty()) {
-            let Some(member) = trust.member(node) else { continue };
-            let entry = (member, addresses.to_vec());
-            if self.nodes.get(node) != Some(&entry) {
-                self.nodes.insert(*node, entry);
+            let Some(member) = trust.member(&node) else { continue };
+            let entry = (member, addresses);
+            if self.nodes.get(&node) != Some(&entry) {
+                self.nodes.insert(node, entry);
                 self.is_dirty = true;
             }
         }
+    }
+
+    /// Returns the last good addresses of host names.
+    pub(crate) fn names(&self) -> &ResolvedNames {
+        &self.names
+    }
+
+    /// Replaces the addresses of host names. A name that is new is written at once.
+    pub(crate) fn set_names(&mut self, names: ResolvedNames) {
+        if names.keys().any(|name| !self.names.contains_key(name)) {
+            self.expedite();
+        }
+        self.is_dirty |= self.names != names;
+        self.names = names;
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&NodeKey, &[SocketAddr])> {
@@ -88,6 +105,7 @@ impl AddressBook {
         let rows: Vec<(NodeKey, String, Vec<SocketAddr>)> = self.nodes.iter().map(row).collect();
         let mut commit = Commit::default();
         commit.meta.push((ADDRESS_BOOK_KEY, codec::encode(&rows)));
+        commit.meta.push((RESOLVED_NAMES_KEY, codec::encode(&self.names)));
         Some(commit)
     }
 }

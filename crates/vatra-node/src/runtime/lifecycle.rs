@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use vatra_model::NodeKey;
@@ -11,11 +11,12 @@ use vatra_replica::{Cost, Input};
 use vatra_transport::{Frame, Frames, LOW_BANDWIDTH_RTT, LinkEvent, LinkEvents, Mesh};
 
 use crate::runtime::clock::wall;
-use crate::runtime::driver::DriverInput;
+use crate::runtime::driver::{DriverHandle, DriverInput};
 use crate::runtime::ingest::{Ingest, SharedTrust};
 use crate::runtime::links::{Disconnect, Links};
 use crate::runtime::mailbox::{Mailbox, Source, Urgency, Weight};
 use crate::runtime::names::current_name_of;
+use crate::site::host::are_siblings;
 
 /// Interval between round-trip time reports to the core.
 const RTT_REPORT_INTERVAL: Duration = Duration::from_secs(1);
@@ -48,8 +49,8 @@ pub(crate) async fn run(
 async fn handle_link_event(event: LinkEvent, mailbox: &Mailbox<DriverInput>, links: &Links, trust: &SharedTrust) {
     let name = |node: NodeKey| current_name_of(trust, &node);
     match event {
-        LinkEvent::Up { node, link, remote, dialed_by_us, rtt } => {
-            tracing::info!(peer = %name(node), %remote, dialed_by_us, "link up");
+        LinkEvent::Up { node, link, remote, transport, dialed_by_us, rtt } => {
+            tracing::info!(peer = %name(node), %remote, %transport, dialed_by_us, "link up");
             links.up(node, link);
             let cost = if rtt >= LOW_BANDWIDTH_RTT { Cost::Metered } else { Cost::Wan };
             post(mailbox, node, DriverInput::LinkUp { node, link, cost }).await;
@@ -92,19 +93,25 @@ async fn post(mailbox: &Mailbox<DriverInput>, node: NodeKey, item: DriverInput) 
     }
 }
 
-/// Periodically reports link round-trip times to the core, and the addresses at which peers observe this node.
-pub(crate) async fn report_links(mesh: Mesh, mailbox: Arc<Mailbox<DriverInput>>) {
-    let mut ticks = tokio::time::interval(RTT_REPORT_INTERVAL);
-    let mut reported = Vec::new();
+/// Periodically reports link round-trip times and this node's addresses to the core.
+///
+/// LAN addresses are reported if `announces_lan` is set, and only while the site has other nodes.
+pub(crate) async fn report_links(mesh: Mesh, shared: Arc<DriverHandle>, announces_lan: bool) {
+    let (mailbox, mut ticks) = (shared.mailbox.clone(), tokio::time::interval(RTT_REPORT_INTERVAL));
+    let mut reported = (Vec::new(), Vec::new());
     loop {
         ticks.tick().await;
         let links = mesh.links();
         let seen_at = by_frequency(links.iter().filter_map(|link| link.seen_at));
         // Keep the last addresses while there are no links. They remain the best guess, and no peer would receive an
         // update.
-        if !seen_at.is_empty() && seen_at != reported {
-            reported.clone_from(&seen_at);
-            post(&mailbox, mesh.node(), DriverInput::Replica(Input::Addresses(seen_at))).await;
+        let observed = if seen_at.is_empty() { reported.0.clone() } else { seen_at };
+        let trust = shared.trust.read().unwrap_or_else(PoisonError::into_inner).clone();
+        let has_siblings = trust.nodes().any(|other| are_siblings(&trust, &mesh.node(), &other.key));
+        let lan = if announces_lan && has_siblings { mesh.interface_addresses() } else { Vec::new() };
+        if reported.0 != observed || reported.1 != lan {
+            reported = (observed.clone(), lan.clone());
+            post(&mailbox, mesh.node(), DriverInput::Replica(Input::Addresses { observed, lan })).await;
         }
         for link in links {
             let rtt_ms = u32::try_from(link.rtt.as_millis()).unwrap_or(u32::MAX);

@@ -12,6 +12,7 @@ use vatra_replica::Trust;
 use vatra_transport::{Admission, PeerAddress};
 
 use crate::config::{PeerConfig, PeerSource};
+use crate::site::host::are_siblings;
 
 /// The operator's peer configuration.
 #[derive(Clone, Debug)]
@@ -46,8 +47,8 @@ impl PeerPolicy {
         Admission { allowed: allowed.collect(), denied: banned, admits_others }
     }
 
-    /// Returns the peer addresses in order of preference: listed peers, addresses that nodes have announced, and the
-    /// member addresses in the charter.
+    /// Returns the peer addresses in order of preference: those that the site's other nodes have announced, listed peers,
+    /// the member addresses in the charter, and those that other nodes have announced.
     ///
     /// In a large mesh, nodes other than this node's [`neighbours`] are dialled only if they are not reachable through
     /// the mesh, and not while `is_starting` is set.
@@ -59,13 +60,15 @@ impl PeerPolicy {
         reachable: &BTreeSet<NodeKey>,
         is_starting: bool,
     ) -> Vec<PeerAddress> {
-        let mut peers: Vec<PeerAddress> = self.listed.iter().map(|(_, peer)| peer.clone()).collect();
+        let listed = self.listed.iter().map(|(_, peer)| peer.clone());
         if self.source == PeerSource::Listed {
-            return peers;
+            return listed.collect();
         }
         let wanted = desired_peers(trust, own);
         let is_dialled = |node: &NodeKey| wanted.contains(node) || !(is_starting || reachable.contains(node));
+        let (mut siblings, mut others) = (Vec::new(), Vec::new());
         for (node, addresses) in announced.filter(|(node, _)| is_dialled(node)) {
+            let peers = if are_siblings(trust, &own, node) { &mut siblings } else { &mut others };
             let addresses = addresses.iter().map(|address| (*address).into());
             peers.extend(addresses.map(|address| PeerAddress { node: Some(*node), address, dial: true }));
         }
@@ -79,8 +82,8 @@ impl PeerPolicy {
         });
         let of_charter = members.flat_map(|member| &member.addresses);
         let of_charter = of_charter.filter_map(|address| address.parse().ok());
-        peers.extend(of_charter.map(|address| PeerAddress { node: None, address, dial: true }));
-        peers
+        let of_charter = of_charter.map(|address| PeerAddress { node: None, address, dial: true });
+        siblings.into_iter().chain(listed).chain(of_charter).chain(others).collect()
     }
 }
 

@@ -88,6 +88,7 @@ impl NodeService {
         let (shared, config) = (&inner.shared, inner.config.borrow().clone());
         let own = config.certificate.certificate().clone();
         let trust = self.trust();
+        let peers = config.peers.iter().filter(|peer| !peer.is_obsolete(&own, config.mesh.peers, trust.charter()));
         let (read_only_reason, read_only_since) = match health {
             Health::Writable => (None, None),
             Health::ReadOnly { reason, since } => (Some(reason), Some(since)),
@@ -127,11 +128,12 @@ impl NodeService {
             members: self.members(replica),
             peers: self.wanted_peers(),
             has_no_peers: config.has_no_peers(),
+            network: health::NetworkFacts::new(self.links(replica), inner.mesh.tcp_listen_error(), &config, wall()),
             shared_keys: self.shared_keys(),
             api_certificate: ApiCertificate::of(&config),
-            certificates: [own]
+            certificates: [own.clone()]
                 .into_iter()
-                .chain(config.peers.iter().map(|peer| peer.certificate.certificate().clone()))
+                .chain(peers.map(|peer| peer.certificate.certificate().clone()))
                 .collect(),
             received_certificates: trust.nodes().cloned().collect(),
             not_admitted: NotAdmitted::check(trust.charter(), &config.certificate).err(),

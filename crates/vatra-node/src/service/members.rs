@@ -35,7 +35,15 @@ impl NodeService {
             let nodes = nodes.remove(&member.code).unwrap_or_default();
             let forks = forks.iter().filter(|fork| fork.member == member.code);
             let behind = replica.behind.get(&member.code).map_or(ReplicationLag::default(), status::behind);
-            let status = member_status(member.code, nodes, behind, forks);
+            let mut status = member_status(member.code, nodes, behind, forks);
+            if status.reachability == Reachability::Unreachable {
+                // The addresses in the charter are dialled without a key until a node has responded there.
+                let addresses = member.addresses.iter().filter_map(|address| address.parse().ok());
+                let failures = addresses.filter_map(|address| self.inner.mesh.failed_dial_to(&address));
+                let mut reasons = Vec::from_iter(status.reason.take());
+                reasons.extend(Vec::from_iter(failures.filter(|failure| !reasons.concat().contains(failure))));
+                status.reason = (!reasons.is_empty()).then(|| reasons.join("; "));
+            }
             MemberStatus { quarantined: quarantined.get(&member.code).copied().unwrap_or(0), ..status }
         });
         members.collect()

@@ -5,14 +5,14 @@ use std::sync::PoisonError;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use vatra_api::{
-    CutStatus, FrontierStatus, IncarnationStatus, LinkState, LinkStatus, ReplicationLag, ServiceError, Status,
-    StoreState, StoreStatus,
+    CutStatus, FrontierStatus, IncarnationStatus, LinkState, LinkStatus, LinkTransport, ReplicationLag, ServiceError,
+    Status, StoreState, StoreStatus,
 };
 use vatra_model::view::Digest;
 use vatra_model::{MemberCode, NodeKey, WallMs};
 use vatra_replica::{MemberLag, ReplicaStatus};
 use vatra_store::{FORMAT_VERSION, Health};
-use vatra_transport::LinkInfo;
+use vatra_transport::{LinkInfo, Transport};
 
 use super::doctor::{Incarnations, own_logs};
 use super::{NodeService, shutdown_error};
@@ -126,6 +126,13 @@ impl NodeService {
                     None => disconnect.as_ref().map(|disconnect| disconnect.at),
                 },
                 rtt_ms: up.map(|link| link.rtt.as_secs_f64() * 1000.0),
+                transport: up.map(|link| match link.transport {
+                    Transport::Quic => LinkTransport::Quic,
+                    Transport::Tcp => LinkTransport::Tcp,
+                    Transport::WebSocket => LinkTransport::WebSocket,
+                }),
+                proxied: up.is_some_and(|link| link.is_proxied),
+                route_failure: up.and_then(|link| link.route_failure.clone()),
                 bytes_in: link.map_or(0, |link| traffic(link).0),
                 bytes_out: link.map_or(0, |link| traffic(link).1),
                 reason: if up.is_some() { None } else { self.link_down_reason(node, disconnect) },

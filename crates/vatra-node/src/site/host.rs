@@ -25,8 +25,6 @@ use crate::runtime::names::name_of;
 /// The node resources that the site's Raft group uses.
 pub(crate) struct SiteHost {
     pub(crate) me: NodeCertificate,
-    /// This node's transport listen address.
-    pub(crate) listen: SocketAddr,
     /// The node directory.
     pub(crate) dir: PathBuf,
     pub(crate) mailbox: Arc<Mailbox<DriverInput>>,
@@ -40,6 +38,11 @@ pub(crate) struct SiteHost {
 /// Returns whether `other` is a different node in the same site.
 pub(crate) fn is_sibling(me: &NodeCertificate, other: &NodeCertificate) -> bool {
     (other.member, &other.site) == (me.member, &me.site) && other.key != me.key
+}
+
+/// Returns whether the two keys belong to different, known nodes of one site.
+pub(crate) fn are_siblings(trust: &Trust, one: &NodeKey, other: &NodeKey) -> bool {
+    trust.node(one).zip(trust.node(other)).is_some_and(|(one, other)| is_sibling(one, other))
 }
 
 impl SiteHost {
@@ -73,9 +76,11 @@ impl Host for SiteHost {
     fn may_have_more_siblings(&self) -> bool {
         let trust = self.trust();
         let Some(member) = trust.charter().current().member(self.me.member) else { return false };
+        // Behind NAT, this node cannot tell whether a public address leads to itself or to a sibling.
+        let (listen, own) = (self.mesh.local_address(), self.mesh.interface_addresses());
         let is_own = |address: SocketAddr| {
-            address.port() == self.listen.port()
-                && (self.listen.ip().is_unspecified() || address.ip() == self.listen.ip())
+            let is_loopback = address.ip().is_loopback() && address.port() == listen.port();
+            address == listen || own.contains(&address) || (is_loopback && listen.ip().is_unspecified())
         };
         member.addresses.iter().any(|address| address.parse().map_or(true, |address| !is_own(address)))
     }

@@ -61,7 +61,7 @@ impl KnownBeacon {
         for link in &self.beacon.neighbours {
             link.node.0.iter().chain([&link.cost]).for_each(|byte| add(*byte));
         }
-        for address in &self.beacon.addresses {
+        for address in self.beacon.addresses.iter().chain(&self.beacon.lan_addresses) {
             address.to_string().bytes().for_each(&mut add);
         }
         digest
@@ -102,7 +102,7 @@ impl Beacons {
         member: impl Fn(&NodeKey) -> Option<MemberCode>,
     ) -> bool {
         let too_long = beacon.heights.len() > MESSAGE_LOGS_MAX || beacon.neighbours.len() > LINKS_MAX;
-        if too_long || beacon.addresses.len() > BEACON_ADDRESSES_MAX {
+        if too_long || beacon.addresses.len().max(beacon.lan_addresses.len()) > BEACON_ADDRESSES_MAX {
             return false;
         }
         if !self.nodes.contains_key(&beacon.node) && !self.reserve_slot(&beacon.node, direct, member) {
@@ -251,6 +251,7 @@ mod tests {
             charter_hash: [0; 8],
             charter_state: [0; 8],
             addresses: vec![],
+            lan_addresses: vec![],
             neighbours: vec![],
             writable: true,
             frontier_hash: [0; 32],

@@ -85,7 +85,8 @@ impl Gossiper<'_> {
     /// Stores a beacon received from `peer` and queues it for the other peers. Returns `false` if it was not stored.
     fn accept_beacon(&mut self, now: Now, peer: NodeKey, checked: CheckedBeacon, effects: &mut Vec<Effect>) -> bool {
         let node = checked.beacon.node;
-        let links = |beacon: &Beacon| (beacon.neighbours.clone(), beacon.addresses.clone());
+        let addresses = |beacon: &Beacon| [&beacon.addresses[..], &beacon.lan_addresses].concat();
+        let links = |beacon: &Beacon| (beacon.neighbours.clone(), addresses(beacon));
         let (had_links, was_at) = self.gossip.beacons.get(&node).map(|latest| links(&latest.beacon)).unzip();
         let trust = self.trust;
         let is_direct = node == peer;
@@ -95,7 +96,7 @@ impl Gossiper<'_> {
         }
         let latest = self.gossip.beacons.get(&node).expect("beacon was just stored");
         self.gossip.is_topology_fresh &= had_links.as_ref() == Some(&latest.beacon.neighbours);
-        if was_at.unwrap_or_default() != latest.beacon.addresses {
+        if was_at.unwrap_or_default() != addresses(&latest.beacon) {
             effects.push(Effect::TrustChanged);
         }
         let ours = latest.beacon.neighbours.iter().find(|link| link.node == self.identity.key());
@@ -189,9 +190,14 @@ impl Replica {
         }
     }
 
-    /// Returns the addresses that each known node advertises in its beacon.
-    pub fn addresses(&self) -> impl Iterator<Item = (&NodeKey, &[SocketAddr])> {
-        self.gossip.beacons.iter().map(|(node, latest)| (node, latest.beacon.addresses.as_slice()))
+    /// Returns the addresses that each known node advertises in its beacon, best first.
+    ///
+    /// LAN addresses are included only for the nodes that `is_sibling` selects.
+    pub fn addresses(&self, is_sibling: impl Fn(&NodeKey) -> bool) -> impl Iterator<Item = (NodeKey, Vec<SocketAddr>)> {
+        self.gossip.beacons.iter().map(move |(node, latest)| {
+            let lan = if is_sibling(node) { &latest.beacon.lan_addresses[..] } else { &[] };
+            (*node, [lan, &latest.beacon.addresses].concat())
+        })
     }
 
     /// Returns each reported link of the mesh once, as its two endpoints, its round-trip time in milliseconds and its

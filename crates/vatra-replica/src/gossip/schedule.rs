@@ -77,6 +77,7 @@ pub(crate) struct BeaconSchedule {
     links: BTreeMap<NodeKey, (u32, Cost)>,
     /// The addresses at which this node is reachable.
     addresses: Vec<SocketAddr>,
+    lan_addresses: Vec<SocketAddr>,
     /// The heights at the last refresh. Beacons list the logs that differ from them.
     advertised_heights: BTreeMap<LogId, u64>,
     /// The time of the last height change, for each log that pulses still report.
@@ -119,10 +120,11 @@ impl BeaconSchedule {
     }
 
     /// Sets this node's addresses, and schedules a beacon if they changed.
-    pub(crate) fn set_addresses(&mut self, now: MonoMs, mut addresses: Vec<SocketAddr>) {
-        addresses.truncate(BEACON_ADDRESSES_MAX);
-        if self.addresses != addresses {
-            self.addresses = addresses;
+    pub(crate) fn set_addresses(&mut self, now: MonoMs, mut observed: Vec<SocketAddr>, mut lan: Vec<SocketAddr>) {
+        observed.truncate(BEACON_ADDRESSES_MAX);
+        lan.truncate(BEACON_ADDRESSES_MAX);
+        if self.addresses != observed || self.lan_addresses != lan {
+            (self.addresses, self.lan_addresses) = (observed, lan);
             self.beacon_changed(now);
         }
     }
@@ -276,6 +278,7 @@ impl Gossiper<'_> {
             charter_hash: charter.short_hash(charter.current().epoch).unwrap_or_default(),
             charter_state: charter.short_state_hash(),
             addresses: self.gossip.schedule.addresses.clone(),
+            lan_addresses: self.gossip.schedule.lan_addresses.clone(),
             neighbours: neighbours.collect(),
             writable: self.is_writable,
             frontier_hash,

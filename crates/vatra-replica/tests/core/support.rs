@@ -33,6 +33,7 @@ pub(crate) fn bare_beacon(at: WallMs, of: u8) -> Beacon {
         charter_hash: [0; 8],
         charter_state: [0; 8],
         addresses: vec![],
+        lan_addresses: vec![],
         neighbours: vec![],
         writable: true,
         frontier_hash: Frontier::default().hash(),

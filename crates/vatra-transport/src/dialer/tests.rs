@@ -23,6 +23,8 @@ struct World {
     attempt_duration: Duration,
     outcome: Outcome,
     in_flight: Vec<(Instant, NodeKey)>,
+    /// All attempts so far.
+    attempts: Vec<Attempt>,
 }
 
 impl World {
@@ -36,8 +38,9 @@ impl World {
             now: start,
             dialer,
             attempt_duration: 1_900 * MS,
-            outcome: Outcome::TimedOut,
+            outcome: Outcome::Failed,
             in_flight: Vec::new(),
+            attempts: Vec::new(),
         }
     }
 
@@ -53,6 +56,7 @@ impl World {
                 let Destination::Node(node) = attempt.to else { panic!("all destinations should have a key") };
                 dialled.push((self.now - self.start, node));
                 self.in_flight.push((self.now + self.attempt_duration, node));
+                self.attempts.push(attempt);
             }
             self.now += 5 * MS;
         }
@@ -130,28 +134,60 @@ fn peak_in_flight(world: &mut World, time: Duration) -> usize {
 #[test]
 fn concurrency_limit_adapts_to_outcomes() {
     let mut world = World::new(60, 20);
-    assert_eq!(peak_in_flight(&mut world, SECOND), IN_FLIGHT_START);
-    peak_in_flight(&mut world, 60 * SECOND);
-    assert_eq!(peak_in_flight(&mut world, 20 * SECOND), IN_FLIGHT_MIN, "timeouts must reduce the limit to its minimum");
-    world.outcome = Outcome::Rejected;
-    assert_eq!(peak_in_flight(&mut world, 20 * SECOND), IN_FLIGHT_MIN, "rejections must not change the limit");
-    world.outcome = Outcome::Connected;
-    assert_eq!(peak_in_flight(&mut world, 60 * SECOND), 20, "the limit must not exceed its maximum");
+    let mut peak_after = |outcome| {
+        world.outcome = outcome;
+        let mut peak = 0;
+        for _ in 0..4 {
+            // Losing a link exempts the peer from the budget, which would otherwise limit the attempts.
+            (1..=60).for_each(|n| world.dialer.disconnected(world.now, key(n), true));
+            peak = peak_in_flight(&mut world, 8 * SECOND);
+        }
+        peak
+    };
+    assert_eq!(peak_after(Outcome::Failed), IN_FLIGHT_START, "silent peers must not change the limit");
+    assert_eq!(peak_after(Outcome::TimedOut), IN_FLIGHT_MIN, "timeouts must reduce the limit to its minimum");
+    assert_eq!(peak_after(Outcome::Connected), 20, "the limit must not exceed its maximum");
 }
 
 #[test]
-fn dial_rate_is_bounded_during_long_partition() {
+fn silent_peers_share_byte_budget_fairly() {
+    for peers in [11, 59] {
+        let mut world = World::new(peers, 64);
+        world.advance(60 * SECOND);
+        world.attempts.clear();
+        let dialled = world.advance(600 * SECOND);
+        let bytes: u32 = world.attempts.iter().map(|attempt| attempt.effort.cost_bytes(&attempt.addresses)).sum();
+        assert!(bytes <= 611 * BUDGET_BYTES_PER_SECOND, "{peers} peers: {bytes} bytes");
+        assert_eq!(world.attempts.iter().filter(|attempt| attempt.effort.skips_probe).count(), 5);
+        let share = dialled.len() / usize::from(peers);
+        let counts = Vec::from_iter((1..=peers).map(|n| dialled.iter().filter(|(_, node)| *node == key(n)).count()));
+        assert!(share >= 20 && counts.iter().all(|count| count.abs_diff(share) <= share / 5), "{counts:?}");
+    }
+}
+
+#[test]
+fn lost_link_is_redialled_on_all_routes_although_budget_is_spent() {
     let mut world = World::new(59, 64);
-    assert!(peak_in_flight(&mut world, 60 * SECOND) <= 64);
-    let dialled = world.advance(600 * SECOND);
-    let each = |peer: u8| dialled.iter().filter(|(_, node)| *node == key(peer)).count();
-    let counts: Vec<usize> = (1..=59).map(each).collect();
-    assert!(
-        counts.iter().all(|count| *count <= 600 / 4),
-        "a peer was dialled more often than every four seconds: {counts:?}"
-    );
-    assert!(counts.iter().all(|count| *count >= 600 / 60), "a peer was starved: {counts:?}");
-    assert!(peak_in_flight(&mut world, 10 * SECOND) <= IN_FLIGHT_START, "timeouts must reduce concurrency");
+    world.dialer.connected(key(1));
+    world.advance(120 * SECOND);
+    world.dialer.disconnected(world.now, key(1), true);
+    world.attempts.clear();
+    world.advance(6 * SECOND);
+    let efforts = world.attempts.iter().filter(|attempt| attempt.to == Destination::Node(key(1)));
+    let sources = Vec::from_iter(efforts.map(|attempt| (attempt.effort.udp_source, attempt.effort.tcp_source)));
+    let default = (None, Some(0));
+    assert_eq!(sources[..6], [default, default, default, (Some(0), Some(0)), (Some(1), Some(1)), (Some(2), Some(0))]);
+}
+
+#[test]
+fn handshake_timeout_grows_and_attempts_stop_overlapping() {
+    let mut world = World::new(1, 64);
+    (world.outcome, world.attempt_duration) = (Outcome::TimedOut, 300 * MS);
+    world.advance(3 * SECOND);
+    let timeouts = Vec::from_iter(world.attempts.iter().map(|attempt| attempt.effort.handshake_timeout.as_secs()));
+    assert_eq!(timeouts[..4], [4, 8, 16, 16]);
+    world.attempt_duration = 16 * SECOND;
+    assert_eq!(peak_in_flight(&mut world, 60 * SECOND), 1);
 }
 
 #[test]

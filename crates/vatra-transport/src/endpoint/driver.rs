@@ -4,41 +4,41 @@
 //! takeovers) and performs the actions that they return.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::net::SocketAddr;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
-use bytes::Bytes;
-use quinn::{Connection, Incoming, TransportConfig};
+use futures::future::Either;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use vatra_model::NodeKey;
 
+use super::handshakes::Handshakes;
 use super::rejections::RejectionLimiter;
 use crate::address::DialAddress;
 use crate::config::{MeshLimits, PROVISIONAL_LINK_TIMEOUT};
-use crate::congestion;
+use crate::connection::{Authenticated, CloseCause, CloseCode, Connection};
 use crate::counters::increment;
 use crate::dialer::{Destination, Dialer};
 use crate::events::{DownReason, EventSenders, LinkEvent, LinkId, PendingEvent};
 use crate::handle::{DesiredState, MeshState};
-use crate::identity::Identity;
+use crate::history::PathHistory;
 use crate::lane::Lane;
-use crate::link::tasks::{PeerStream, Report, ReportSender, TaskEvent, accept_streams, open_stream, run_inbound};
-use crate::link::{LaneReceivers, Link};
+use crate::link::tasks::{PeerStream, Report, ReportSender, TaskEvent, accept_streams, run_inbound, run_outbound};
+use crate::link::{LaneReceivers, Link, LinkRoute};
 use crate::liveness::{CHECK_INTERVAL, LivenessAction, LivenessMonitor};
-use crate::selection::{Action, ConnectionSelector};
+use crate::race::{Network, Route};
+use crate::selection::{Action, CloseReason, ConnectionSelector};
 use crate::takeovers::Takeovers;
 
 mod admission;
 mod close;
 mod dials;
-mod lookups;
+mod incoming;
 mod shutdown;
 
-use close::CloseCode;
-use dials::{AuthenticatedConnection, Dials, accept_incoming};
-use lookups::Lookups;
+use dials::Dials;
+pub(super) use incoming::TcpListeners;
 
 /// Number of undelivered link events at which the driver stops processing reports and new connections.
 const PENDING_EVENTS_MAX: usize = 64;
@@ -46,17 +46,17 @@ const PENDING_EVENTS_MAX: usize = 64;
 /// Capacity of the channel for reports from link tasks.
 const REPORTS_MAX: usize = 256;
 
-/// Timeout for the QUIC handshake of incoming and outgoing connections.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(4);
-
-/// Timeout for turning an established connection into a usable link.
+/// Timeout for turning an established connection into a usable link, and the maximum that is added to it for four round
+/// trips.
 const LINK_SETUP_TIMEOUT: Duration = Duration::from_secs(8);
+const LINK_SETUP_EXTENSION_MAX: Duration = Duration::from_secs(16);
 
 /// Sleep duration when no timer is pending.
 const IDLE_SLEEP: Duration = Duration::from_secs(3_600);
 
 pub(crate) struct Driver {
-    listening: quinn::Endpoint,
+    network: Arc<Network>,
+    tcp_listeners: TcpListeners,
     shared: Arc<MeshState>,
     limits: MeshLimits,
     senders: EventSenders,
@@ -67,11 +67,13 @@ pub(crate) struct Driver {
     selector: ConnectionSelector,
     dialer: Dialer,
     dials: Dials,
-    /// Handshakes of incoming connections.
-    handshakes: JoinSet<Option<AuthenticatedConnection>>,
+    /// Handshakes of incoming connections. A flood on one transport must not block the other.
+    quic_handshakes: Handshakes,
+    tcp_handshakes: Handshakes,
     /// Keys learned by dialling addresses that were configured without a key.
     learned: BTreeMap<DialAddress, NodeKey>,
-    lookups: Lookups,
+    /// The path history of admitted peers.
+    histories: BTreeMap<NodeKey, PathHistory>,
     takeovers: Takeovers,
     state: BTreeMap<LinkId, ConnectionState>,
     last_link: u64,
@@ -85,8 +87,9 @@ pub(crate) struct Driver {
 
 /// A connection with its link, queues and tasks.
 struct ConnectionState {
-    connection: Connection,
+    connection: Arc<dyn Connection>,
     since: Instant,
+    setup_timeout: Duration,
     link: Arc<Link>,
     outlets: LaneReceivers,
     /// The link's tasks, which are aborted on drop.
@@ -99,11 +102,23 @@ struct ConnectionState {
     liveness: LivenessMonitor,
     /// Whether the link came up and did not end because of misbehaviour by the peer.
     healthy: bool,
+    /// The address that this node dialled, unless the connection is incoming.
+    dialled: Option<DialAddress>,
+    /// Whether the connection was made to replace a working link.
+    is_migration: bool,
+    /// Time of the next attempt to find a better route, while the link is up and none is in progress.
+    next_migration: Option<Instant>,
+    /// Number of such attempts that have been scheduled.
+    migrations: u32,
+    /// Addresses at which those attempts reached another node.
+    foreign_addresses: BTreeSet<DialAddress>,
 }
 
 impl Driver {
     pub(super) fn new(
-        (listening, transport, identity): (quinn::Endpoint, Arc<TransportConfig>, Identity),
+        network: Arc<Network>,
+        tcp_listeners: TcpListeners,
+        reverse_proxies: Vec<IpAddr>,
         shared: Arc<MeshState>,
         limits: MeshLimits,
         senders: EventSenders,
@@ -113,16 +128,18 @@ impl Driver {
         Driver {
             selector: ConnectionSelector::new(own, LINK_SETUP_TIMEOUT, limits.links_max),
             dialer: Dialer::new(own, limits.dials_in_flight_max, rand::random()),
-            dials: Dials::new(identity, transport, HANDSHAKE_TIMEOUT),
-            listening,
+            dials: Dials::default(),
+            quic_handshakes: Handshakes::new(Vec::new(), shared.totals.clone()),
+            tcp_handshakes: Handshakes::new(reverse_proxies, shared.totals.clone()),
+            network,
+            tcp_listeners,
             shared,
             limits,
             senders,
             desired: DesiredState::default(),
             admitted: BTreeSet::new(),
-            handshakes: JoinSet::new(),
             learned: BTreeMap::new(),
-            lookups: Lookups::default(),
+            histories: BTreeMap::new(),
             takeovers: Takeovers::default(),
             state: BTreeMap::new(),
             last_link: 0,
@@ -151,15 +168,13 @@ impl Driver {
                     Err(_) => break,
                 },
                 Some(report) = self.reports.recv(), if has_capacity => self.on_report(report),
-                Some(lookup) = self.lookups.next() => self.on_resolved(lookup),
                 Some(Ok(dialed)) = self.dials.tasks.join_next(), if has_capacity => self.on_dialed(dialed),
-                Some(Ok(peer)) = self.handshakes.join_next(), if has_capacity => {
-                    if let Some(peer) = peer {
-                        self.on_authenticated(peer, false);
-                    }
-                }
-                // `accept` returns `None` only after the endpoint is closed.
-                Some(incoming) = self.listening.accept() => self.on_incoming(incoming),
+                Some(peer) = self.quic_handshakes.next(), if has_capacity => self.on_accepted(peer),
+                Some(peer) = self.tcp_handshakes.next(), if has_capacity => self.on_accepted(peer),
+                incoming = either(self.network.listener.incoming(), self.tcp_listeners.accept()) => match incoming {
+                    Either::Left(incoming) => self.on_incoming_quic(incoming),
+                    Either::Right(incoming) => self.on_incoming_tcp(incoming),
+                },
                 () = tokio::time::sleep_until(deadline.into()) => {}
                 () = links.closed() => break,
             }
@@ -184,7 +199,7 @@ impl Driver {
         let actions = self.selector.expire(now);
         self.perform(actions);
         for attempt in self.dialer.due(now) {
-            self.attempt(attempt);
+            self.dial(attempt);
         }
         let late: Vec<LinkId> = self.provisional_links().filter(|(_, until)| *until <= now).map(|(id, _)| id).collect();
         for id in late {
@@ -192,6 +207,7 @@ impl Driver {
         }
         if now >= self.liveness_checked_at + CHECK_INTERVAL {
             self.check_liveness(now);
+            self.start_migrations(now);
         }
     }
 
@@ -206,32 +222,35 @@ impl Driver {
         }
     }
 
-    /// Checks the liveness of every connection, sending probes and closing the links of silent peers.
+    /// Checks the liveness of every connection, sending probes and closing the links that make no progress.
     fn check_liveness(&mut self, now: Instant) {
         let elapsed = now.saturating_duration_since(std::mem::replace(&mut self.liveness_checked_at, now));
-        let (mut silent, mut has_probed) = (Vec::new(), false);
+        let (mut failed, mut has_probed) = (Vec::new(), false);
         for (id, state) in &mut self.state {
-            // Count frames rather than UDP datagrams, which are counted before they are authenticated.
-            let (frames, rtt) = (state.connection.stats().frame_rx, state.connection.rtt());
-            let packets = frames.acks + frames.stream + frames.datagram + frames.ping;
-            state.link.set_rtt(rtt);
-            match state.liveness.check(elapsed, packets, state.connection.min_rtt(), rtt) {
+            let stats = state.connection.stats();
+            state.link.set_rtt(stats.rtt);
+            match state.liveness.check(elapsed, stats) {
                 LivenessAction::Wait => {}
                 LivenessAction::Probe => {
-                    send_probe(&state.connection);
+                    state.connection.probe();
                     has_probed = true;
                 }
-                LivenessAction::TimedOut(silence) => silent.push((*id, silence)),
+                LivenessAction::TimedOut(silence) => failed.push((*id, DownReason::Silent { silence })),
+                LivenessAction::Stalled => failed.push((*id, DownReason::Stalled)),
             }
         }
         for state in self.state.values_mut() {
             if has_probed && state.liveness.probe_early() {
-                send_probe(&state.connection);
+                state.connection.probe();
             }
         }
-        for (id, silence) in silent {
-            self.end(id, DownReason::Silent { silence });
+        for (id, reason) in failed {
+            self.end(id, reason);
         }
+    }
+
+    fn history(&self, node: NodeKey) -> PathHistory {
+        self.histories.get(&node).copied().unwrap_or_default()
     }
 
     /// Returns the provisional links, whose keys are not yet allowed, with their expiry times.
@@ -241,65 +260,65 @@ impl Driver {
         self.state.values().filter(is_provisional).map(|state| (state.link.id, state.since + PROVISIONAL_LINK_TIMEOUT))
     }
 
-    /// Handles an incoming connection.
-    ///
-    /// At the handshake limit the connection is ignored, so that the peer retransmits. From half of the limit, the peer
-    /// must first validate its address with a QUIC Retry.
-    fn on_incoming(&mut self, incoming: Incoming) {
-        let pending_max = self.limits.pending_incoming_max as usize;
-        if self.handshakes.len() >= pending_max {
-            incoming.ignore();
-        } else if self.handshakes.len() * 2 >= pending_max && incoming.may_retry() {
-            // `retry` fails only if `may_retry` is false.
-            drop(incoming.retry());
-        } else {
-            self.handshakes.spawn(accept_incoming(incoming, HANDSHAKE_TIMEOUT));
-        }
+    fn on_accepted(&mut self, peer: Authenticated) {
+        let is_migration = peer.introduction.is_some_and(|introduction| introduction.is_migration);
+        self.on_authenticated(peer, None, is_migration);
     }
 
     /// Handles a connection whose peer has proven its key: checks admission, then starts connection selection.
-    fn on_authenticated(
-        &mut self,
-        AuthenticatedConnection { connection, node }: AuthenticatedConnection,
-        dialed_by_us: bool,
-    ) {
-        let remote = connection.remote_address();
-        // Convert IPv4-mapped addresses from a dual-stack socket back to IPv4.
-        let remote = SocketAddr::new(remote.ip().to_canonical(), remote.port());
+    ///
+    /// `route` is `None` if the connection is incoming.
+    fn on_authenticated(&mut self, peer: Authenticated, route: Option<Route>, is_migration: bool) {
+        let Authenticated { connection, node, remote, transport, introduction } = peer;
         if let Some(reason) = self.reject_reason(node) {
-            congestion::close(&connection, CloseCode::from(reason).into());
+            drop(connection.close(reason.into()));
             return self.reject(node, remote, reason);
         }
         self.evict_provisional_for(node);
         self.last_link += 1;
         let id = LinkId(self.last_link);
         let totals = self.shared.totals.clone();
-        let (mut link, outlets) = Link::new((id, node, remote, dialed_by_us), &self.limits, totals);
-        let now = Instant::now();
-        link.set_rtt(connection.rtt());
+        let (dialled, source) = route.map(|route| (route.address, route.source)).unzip();
+        let (mut link, outlets) = Link::new(id, LinkRoute { node, remote, transport, source }, &self.limits, totals);
+        let (now, rtt, dialed_by_us) = (Instant::now(), connection.stats().rtt, source.is_some());
+        let extension = (4 * rtt).min(LINK_SETUP_EXTENSION_MAX);
+        link.set_rtt(rtt);
+        if let Some(introduction) = introduction {
+            link.process = introduction.process.into();
+        }
         link.key_holders = self.takeovers.holders(now, &node);
         let link = Arc::new(link);
-        tracing::debug!(%node, link = %id, %remote, dialed_by_us, "connected");
+        tracing::debug!(%node, link = %id, %remote, %transport, dialed_by_us, is_migration, "connected");
         let mut tasks = JoinSet::new();
         tasks.spawn(accept_streams(connection.clone(), id, self.report_sender.clone()));
         let state = ConnectionState {
             connection,
             since: now,
+            setup_timeout: LINK_SETUP_TIMEOUT + extension,
             link,
             outlets,
             tasks,
             streams: 0,
             outbound_ready: [false; Lane::COUNT],
             inbound_ready: [false; Lane::COUNT],
-            liveness: LivenessMonitor::new(dialed_by_us),
+            liveness: LivenessMonitor::new(dialed_by_us, transport),
             healthy: false,
+            dialled,
+            is_migration,
+            next_migration: None,
+            migrations: 0,
+            foreign_addresses: BTreeSet::new(),
         };
         self.state.insert(id, state);
         self.dialer.connected(node);
         self.shared.failed_dials().remove(&Destination::Node(node));
-        let is_protected = self.protects_link(now, node, remote);
-        let actions = self.selector.established(now, id, node, dialed_by_us, is_protected);
-        self.record_takeover(now, node, remote, &actions);
+        let actions = if is_migration {
+            self.selector.migrated(now, id, node)
+        } else {
+            self.selector.established(now, id, node, dialed_by_us, self.protects_link(now, id))
+        };
+        self.selector.extend_setup(id, extension);
+        self.record_takeover(now, id, &actions);
         self.perform(actions);
     }
 
@@ -330,26 +349,26 @@ impl Driver {
             let detail = format!("the peer opened more than {} streams", Lane::COUNT);
             return self.end(id, DownReason::Protocol { detail });
         }
-        let (node, remote) = (state.link.node, state.link.remote);
         let now = Instant::now();
-        let (accepted, steps) = self.selector.stream_arrived(id, self.protects_link(now, node, remote));
-        self.record_takeover(now, node, remote, &steps);
+        let (accepted, steps) = self.selector.stream_arrived(id, self.protects_link(now, id));
+        self.record_takeover(now, id, &steps);
         self.perform(steps);
         let Some(state) = self.state.get_mut(&id).filter(|_| accepted) else { return };
         let inlets = Lane::ALL.map(|lane| self.senders.inlet(lane));
         let inlet_of = move |lane: Lane| inlets[lane.index()].clone();
         let (reports, bytes_max) = (self.report_sender.clone(), self.limits.frame_bytes_max);
-        state.tasks.spawn(run_inbound(state.link.clone(), inlet_of, stream, bytes_max, LINK_SETUP_TIMEOUT, reports));
+        state.tasks.spawn(run_inbound(state.link.clone(), inlet_of, stream, bytes_max, state.setup_timeout, reports));
     }
 
     /// Handles a failed stream or connection. If the connection has closed, its close reason replaces `detail`.
     fn on_lost(&mut self, id: LinkId, detail: String) {
         let Some(state) = self.state.get(&id) else { return };
-        let ended = state.connection.close_reason();
-        let detail = ended.as_ref().map_or(detail, close::describe_error);
+        let ended = state.connection.close_cause();
+        let detail = ended.as_ref().map_or(detail, CloseCause::to_string);
         let actions = self.selector.closed(id, &detail);
         self.perform(actions);
-        if let Some(state) = self.remove_connection(id, CloseCode::Done) {
+        let has_timed_out = matches!(ended, Some(CloseCause::ByPeer(CloseCode::Silent | CloseCode::Stalled)));
+        if let Some(state) = self.remove_connection(id, CloseCode::Done, has_timed_out) {
             tracing::debug!(node = %state.link.node, link = %id, %detail, "disconnected");
             self.record_setup_failure(&state.link, ended.as_ref());
         }
@@ -367,7 +386,9 @@ impl Driver {
                 Action::Up(id) => self.up(id),
                 Action::Down(id, reason) => self.down(id, reason),
                 Action::Close(id, reason) => {
-                    if let Some(state) = self.remove_connection(id, CloseCode::from(&reason)) {
+                    let has_timed_out =
+                        matches!(reason, CloseReason::Down(DownReason::Silent { .. } | DownReason::Stalled));
+                    if let Some(state) = self.remove_connection(id, CloseCode::from(&reason), has_timed_out) {
                         tracing::debug!(node = %state.link.node, link = %id, ?reason, "closed");
                     }
                 }
@@ -381,7 +402,8 @@ impl Driver {
             let Some(outlet) = outlet else { continue };
             let (connection, link, reports) =
                 (state.connection.clone(), state.link.clone(), self.report_sender.clone());
-            state.tasks.spawn(open_stream(connection, link, lane, outlet, LINK_SETUP_TIMEOUT, reports));
+            let (process, timeout) = (self.network.process, state.setup_timeout);
+            state.tasks.spawn(run_outbound(connection, link, lane, outlet, process, timeout, reports));
         }
     }
 
@@ -389,14 +411,18 @@ impl Driver {
         let Some(state) = self.state.get_mut(&id) else { return };
         state.healthy = true;
         let link = state.link.clone();
-        let (node, remote, dialed_by_us) = (link.node, link.remote, link.dialed_by_us);
+        let (node, remote, transport, dialed_by_us) = (link.node, link.remote, link.transport, link.source.is_some());
         link.mark_up(SystemTime::now());
         self.shared.add_link(link.clone());
         increment(&self.shared.totals.links_up);
         tracing::debug!(%node, link = %id, %remote, dialed_by_us, "link up");
-        let event = LinkEvent::Up { node, link: id, remote, dialed_by_us, rtt: state.connection.min_rtt() };
+        let event =
+            LinkEvent::Up { node, link: id, remote, transport, dialed_by_us, rtt: state.connection.stats().min_rtt };
         self.pending_events.push_back(PendingEvent { event, starts: Some(link) });
         self.dialer.reset_backoff(Instant::now());
+        // The peer would take a late connection for a reconnect.
+        self.dials.cancel(|to| *to == Destination::Node(node));
+        self.schedule_migration(id);
     }
 
     fn down(&mut self, id: LinkId, reason: DownReason) {
@@ -411,17 +437,23 @@ impl Driver {
     }
 
     /// Closes and removes a connection. Dropping the returned state aborts its tasks.
-    fn remove_connection(&mut self, id: LinkId, code: CloseCode) -> Option<ConnectionState> {
+    fn remove_connection(&mut self, id: LinkId, code: CloseCode, has_timed_out: bool) -> Option<ConnectionState> {
         let state = self.state.remove(&id)?;
         state.link.mark_ended();
-        congestion::close(&state.connection, code.into());
+        drop(state.connection.close(code));
+        if self.admitted.contains(&state.link.node) {
+            let history = self.histories.entry(state.link.node).or_default();
+            history.record(state.link.transport, state.since.elapsed(), has_timed_out);
+        }
         self.dialer.disconnected(Instant::now(), state.link.node, state.healthy);
         Some(state)
     }
 }
 
-/// Sends a one-byte datagram to elicit an acknowledgement. If the send buffer is full, other traffic is already in
-/// flight.
-fn send_probe(connection: &Connection) {
-    drop(connection.send_datagram(Bytes::from_static(&[0])));
+/// Waits for either future, choosing at random if both are ready, so that neither can starve the other.
+async fn either<A, B>(left: impl Future<Output = A>, right: impl Future<Output = B>) -> Either<A, B> {
+    tokio::select! {
+        left = left => Either::Left(left),
+        right = right => Either::Right(right),
+    }
 }

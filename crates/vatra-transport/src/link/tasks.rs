@@ -1,22 +1,22 @@
 //! Per-link tasks: for each lane, one task writes the outbound stream and another reads the inbound stream.
 //!
-//! The lane logic is generic over the byte stream, so it does not depend on QUIC. A task either ends by reporting the
-//! reason to the driver, or is aborted when the link closes.
+//! The lane logic does not depend on the transport. A task either ends by reporting the reason to the driver, or is
+//! aborted when the link closes.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quinn::{Connection, RecvStream, SendStream};
-use tokio::io::{AsyncRead, AsyncWrite, Join, join};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::timeout;
 
 use super::Link;
+use crate::connection::{Connection, ProcessId, Stream};
 use crate::events::{DownReason, Frame, FrameSender, LinkId};
 use crate::frame::{
-    FRAME_HEADER_BYTES, FrameError, FrameReader, HelloError, HelloResponse, check_accept, decode_hello, encode_accept,
-    encode_hello, write_frames,
+    FRAME_HEADER_BYTES, FrameError, FrameReader, HelloError, HelloResponse, check_accept, decode_hello, decode_process,
+    encode_accept, encode_hello_from, write_frames,
 };
 use crate::lane::Lane;
 use crate::takeovers::Holders;
@@ -35,16 +35,14 @@ const FRAME_COST_MIN: usize = 1 << 10;
 const HELLO_RESPONSE_BYTES_MAX: usize = 256;
 
 /// A stream opened by the peer. This node writes only the hello response to it.
-pub(crate) type PeerStream = Join<RecvStream, SendStream>;
+pub(crate) type PeerStream = Box<dyn Stream>;
 
 /// A message from a link task to the driver.
-#[derive(Debug)]
 pub(crate) struct Report {
     pub(crate) link: LinkId,
     pub(crate) event: TaskEvent,
 }
 
-#[derive(Debug)]
 pub(crate) enum TaskEvent {
     /// The peer opened a stream.
     Opened(PeerStream),
@@ -62,45 +60,32 @@ pub(crate) enum TaskEvent {
 pub(crate) type ReportSender = mpsc::Sender<Report>;
 
 /// Forwards the streams that the peer opens to the driver, until the connection ends.
-pub(crate) async fn accept_streams(connection: Connection, link: LinkId, reports: ReportSender) {
+pub(crate) async fn accept_streams(connection: Arc<dyn Connection>, link: LinkId, reports: ReportSender) {
     let error = loop {
-        match connection.accept_bi().await {
-            Ok((send, receive)) => report(&reports, link, TaskEvent::Opened(join(receive, send))).await,
+        match connection.accept().await {
+            Ok(stream) => report(&reports, link, TaskEvent::Opened(stream)).await,
             Err(error) => break error,
         }
     };
     report(&reports, link, TaskEvent::Failed(lost(&error.to_string()))).await;
 }
 
-/// Opens the outbound stream of a lane and runs it.
-pub(crate) async fn open_stream(
-    connection: Connection,
+/// Opens the outbound stream of a lane, performs the hello handshake as `process`, then writes the lane's queued frames.
+pub(crate) async fn run_outbound(
+    connection: Arc<dyn Connection>,
     link: Arc<Link>,
     lane: Lane,
     queue: mpsc::Receiver<Bytes>,
+    process: ProcessId,
     hello_timeout: Duration,
     reports: ReportSender,
 ) {
-    match connection.open_bi().await {
-        Ok((send, receive)) => {
-            // This fails only if the stream has ended, which the first write will report.
-            let _ = send.set_priority(lane.priority());
-            run_outbound(link, lane, queue, join(receive, send), hello_timeout, reports).await;
-        }
-        Err(error) => report(&reports, link.id, TaskEvent::Failed(lost(&error.to_string()))).await,
-    }
-}
-
-/// Performs the hello handshake on an outbound stream, then writes the lane's queued frames.
-async fn run_outbound<S: AsyncRead + AsyncWrite + Unpin>(
-    link: Arc<Link>,
-    lane: Lane,
-    queue: mpsc::Receiver<Bytes>,
-    stream: S,
-    hello_timeout: Duration,
-    reports: ReportSender,
-) {
-    let failure = match send_hello(&link, lane, stream, hello_timeout).await {
+    let handshake = async {
+        let mut stream = connection.open().await.map_err(|error| lost(&error.to_string()))?;
+        stream.set_lane(lane);
+        send_hello(&link, lane, process, stream, hello_timeout).await
+    };
+    let failure = match handshake.await {
         Ok((stream, response)) => {
             if let Some(response) = response {
                 link.set_seen_at(response.seen_at);
@@ -118,17 +103,17 @@ async fn run_outbound<S: AsyncRead + AsyncWrite + Unpin>(
 
 /// Performs the hello handshake on an inbound stream, then reads frames. `sender_for` returns the application channel
 /// for a lane.
-pub(crate) async fn run_inbound<S: AsyncRead + AsyncWrite + Unpin>(
+pub(crate) async fn run_inbound(
     link: Arc<Link>,
     sender_for: impl FnOnce(Lane) -> FrameSender + Send,
-    stream: S,
+    stream: PeerStream,
     frame_bytes_max: usize,
     hello_timeout: Duration,
     reports: ReportSender,
 ) {
-    let response = HelloResponse { seen_at: link.remote, holders: link.key_holders };
-    let failure = match accept_hello(stream, frame_bytes_max, hello_timeout, response).await {
-        Ok((lane, stream)) => {
+    let failure = match accept_hello(&link, stream, frame_bytes_max, hello_timeout).await {
+        Ok((lane, mut stream)) => {
+            stream.get_mut().set_lane(lane);
             report(&reports, link.id, TaskEvent::InboundReady(lane)).await;
             read_lane(&link, lane, sender_for(lane), frame_bytes_max, stream).await
         }
@@ -165,12 +150,13 @@ fn hello_failure(error: &HelloError) -> DownReason {
 async fn send_hello<S: AsyncRead + AsyncWrite + Unpin>(
     link: &Link,
     lane: Lane,
+    process: ProcessId,
     mut stream: S,
     hello_timeout: Duration,
 ) -> Result<(S, Option<HelloResponse>), DownReason> {
+    let hello = [Bytes::from(encode_hello_from(process, lane))];
     let exchange = async {
-        let hello = Bytes::copy_from_slice(&encode_hello(lane));
-        write_frames(&mut stream, &mut Vec::new(), &[hello]).await?;
+        write_frames(&mut stream, &mut Vec::new(), &hello).await?;
         FrameReader::new(&mut stream, HELLO_RESPONSE_BYTES_MAX).next().await
     };
     let reply = match timeout(hello_timeout, exchange).await {
@@ -180,16 +166,16 @@ async fn send_hello<S: AsyncRead + AsyncWrite + Unpin>(
         Err(_) => return Err(lost(&format!("{lane}: no response to hello within {} ms", hello_timeout.as_millis()))),
     };
     let response = check_accept(&reply, lane).map_err(|error| hello_failure(&error))?;
-    link.count_sent(lane, 1, (encode_hello(lane).len() + FRAME_HEADER_BYTES) as u64);
+    link.count_sent(lane, 1, (hello[0].len() + FRAME_HEADER_BYTES) as u64);
     Ok((stream, response))
 }
 
 /// Reads the peer's hello and accepts it.
 async fn accept_hello<S: AsyncRead + AsyncWrite + Unpin>(
+    link: &Link,
     stream: S,
     frame_bytes_max: usize,
     hello_timeout: Duration,
-    response: HelloResponse,
 ) -> Result<(Lane, FrameReader<S>), DownReason> {
     let mut reader = FrameReader::new(stream, frame_bytes_max);
     let exchange = async {
@@ -198,8 +184,12 @@ async fn accept_hello<S: AsyncRead + AsyncWrite + Unpin>(
             Ok(lane) => lane,
             Err(error) => return Ok(Err(error)),
         };
+        if let Some(process) = decode_process(&hello) {
+            link.process.get_or_init(|| process);
+        }
         // Report the addresses on the control lane only.
-        let response = Some(response).filter(|_| lane == Lane::Control);
+        let response =
+            (lane == Lane::Control).then_some(HelloResponse { seen_at: link.remote, holders: link.key_holders });
         reader.reply(&encode_accept(lane, response)).await?;
         Ok(Ok(lane))
     };
@@ -231,7 +221,7 @@ async fn write_lane<S: AsyncWrite + Unpin>(
     lost("the link was dropped by this node")
 }
 
-/// Reads frames and forwards them to the application. If the application stops receiving, QUIC flow control applies
+/// Reads frames and forwards them to the application. If the application stops receiving, flow control applies
 /// backpressure to the peer.
 async fn read_lane<S: AsyncRead + Unpin>(
     link: &Arc<Link>,

@@ -36,6 +36,17 @@ fn smaller_key_selects_first_connection_and_closes_others() {
 }
 
 #[test]
+fn migration_replaces_link_once() {
+    let (start, mut smaller) = (Instant::now(), new_selector(1));
+    smaller.established(start, LinkId(1), key(2), true, false);
+    smaller.ready(start, LinkId(1));
+    let (now, reason) = (start + 5 * SECOND, DownReason::Migrated);
+    let closed = [Action::Down(LinkId(1), reason.clone()), Action::Close(LinkId(1), CloseReason::Down(reason))];
+    assert_eq!(smaller.migrated(now, LinkId(2), key(2)), [&closed[..], &[Action::Open(LinkId(2))]].concat());
+    assert_eq!(smaller.migrated(now, LinkId(3), key(2)), [close_duplicate(3)]);
+}
+
+#[test]
 fn larger_key_selects_connection_with_incoming_streams() {
     let now = Instant::now();
     let mut larger = new_selector(3);

@@ -85,12 +85,12 @@ async fn dial_failure_is_reported_until_peer_connects() {
     let black_hole = std::net::UdpSocket::bind("127.0.0.1:0").expect("a free port");
     let address = black_hole.local_addr().expect("bound");
     a.dial(b_key, address);
-    let expected = format!("no response from {address}");
+    let expected = format!("{address} over quic: no response (timeout); {address} over tcp: connection refused");
     eventually("the dial times out", || a.mesh.failed_dial(b_key).as_deref() == Some(&expected)).await;
     let other = Node::new(47).await;
     other.allow(&[a_key]);
     a.dial(b_key, other.mesh.local_address());
-    let expected = format!("the node at {} has a different key", other.mesh.local_address());
+    let expected = format!("{} over quic: the node there has a different key", other.mesh.local_address());
     eventually("a different node responds", || a.mesh.failed_dial(b_key).as_deref() == Some(&expected)).await;
     b.allow(&[a_key]);
     a.dial(b_key, b.mesh.local_address());
@@ -165,6 +165,7 @@ async fn bind_error_reports_address() {
             let cause = source.get_ref().and_then(std::error::Error::source);
             assert!(cause.is_none(), "the cause must appear only once: {cause:?}");
         }
+        Err(other) => panic!("unexpected error: {other}"),
         Ok(_) => panic!("binding the same address twice succeeded"),
     }
 }

@@ -36,8 +36,8 @@ async fn frames_flow_on_all_lanes_in_both_directions() {
     }
     let link = &a.mesh.links()[0];
     assert_eq!((link.node, link.remote, link.dialed_by_us), (b.key(), b.mesh.local_address(), true));
-    // Three 16-byte frames and the 4-byte hello, each with a 4-byte header.
-    assert_eq!((link.lanes[0].sent_frames, link.lanes[0].sent_bytes), (4, 3 * (4 + 16) + 8));
+    // Three 16-byte frames and the 12-byte hello, each with a 4-byte header.
+    assert_eq!((link.lanes[0].sent_frames, link.lanes[0].sent_bytes), (4, 3 * (4 + 16) + 16));
     assert_eq!(link.lanes[0].received_frames, 3);
     assert!((1..1_000_000).contains(&a.mesh.links()[0].rtt.as_micros()), "{:?}", a.mesh.links()[0].rtt);
 }

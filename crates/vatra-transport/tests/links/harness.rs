@@ -13,8 +13,8 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use vatra_model::NodeKey;
 use vatra_transport::{
-    DialAddress, Frame, Frames, Identity, Lane, LinkEvent, Mesh, MeshConfig, MeshEvents, MeshLimits, PeerAddress,
-    SendError, start,
+    DialAddress, FallbackConfig, Frame, Frames, Identity, Lane, LinkEvent, Mesh, MeshConfig, MeshEvents, MeshLimits,
+    PeerAddress, SendError, start,
 };
 
 /// Timeout for any expected event. Generous, because tests run in parallel and compete for CPU.
@@ -37,7 +37,12 @@ pub(crate) fn ordered(one: u8, other: u8) -> (u8, u8) {
 }
 
 pub(crate) fn config(seed: u8, listen: SocketAddr) -> MeshConfig {
-    MeshConfig { identity: identity(seed), listen, limits: MeshLimits::default() }
+    MeshConfig {
+        identity: identity(seed),
+        listen,
+        limits: MeshLimits::default(),
+        fallback: Some(FallbackConfig::default()),
+    }
 }
 
 pub(crate) fn ephemeral_address() -> SocketAddr {

@@ -1,6 +1,7 @@
-//! Integration tests of real QUIC links on the loopback interface.
+//! Integration tests of real links on the loopback interface.
 
 mod admission;
+mod fallback;
 mod flow;
 mod full_mesh;
 mod harness;

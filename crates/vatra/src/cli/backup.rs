@@ -59,7 +59,7 @@ pub(crate) struct CloneArgs {
     /// Site of the new node (default: the source node's site).
     #[arg(long, value_name = "NAME")]
     site: Option<String>,
-    /// UDP address (IP:PORT) on which the new node listens for links.
+    /// Address (IP:PORT) on which the new node listens for links.
     #[arg(long, value_name = "ADDR")]
     mesh: SocketAddr,
     /// TCP address (IP:PORT) on which the new node serves its API.

@@ -24,7 +24,7 @@ use super::reload;
 use super::target::Target;
 use crate::founding::{MemberKeys, PublicMember, current_charter, install_charter, write_public};
 
-/// Default UDP port for links.
+/// Default port for links.
 const MESH_PORT: u16 = 4100;
 
 #[derive(Debug, Subcommand)]
@@ -49,9 +49,9 @@ pub(crate) struct RequestArgs {
     /// Member name, such as "Lithuania, NKSC". Optional if the keys in --member already exist.
     #[arg(long, value_name = "TEXT")]
     name: Option<String>,
-    /// Initial address of the node, such as node.example.org:4100 or 192.0.2.7:4100. Can be repeated. Nodes announce
-    /// later address changes automatically.
-    #[arg(long = "address", value_name = "HOST:PORT", required = true)]
+    /// Initial address of the node, such as node.example.org:4100, wss://node.example.org or a multiaddr. Can be repeated,
+    /// best first. Nodes announce later address changes automatically.
+    #[arg(long = "address", value_name = "ADDR", required = true)]
     addresses: Vec<DialAddress>,
     /// Key directory of the member (default: CODE-keys, in lower case).
     #[arg(long, value_name = "DIR")]
@@ -60,9 +60,9 @@ pub(crate) struct RequestArgs {
     #[arg(long, value_name = "NAME")]
     node: Option<String>,
     /// Name of the node's site.
-    #[arg(long, value_name = "NAME", default_value = "main")]
+    #[arg(long, value_name = "NAME", default_value = crate::founding::node_register::DEFAULT_SITE)]
     site: String,
-    /// UDP address (IP:PORT) to listen on for links (default: all interfaces, with the port of the first --address).
+    /// Address (IP:PORT) to listen on for links (default: all interfaces, with the port of the first --address).
     #[arg(long, value_name = "ADDR")]
     mesh: Option<SocketAddr>,
     /// TCP address (IP:PORT) to serve the API on.
@@ -110,7 +110,8 @@ fn request(args: &RequestArgs, target: &Target, out: &mut Printer) -> anyhow::Re
     let code = keys.public.code;
     anyhow::ensure!(code == args.code, "{} contains the keys of {code}, not of {}", keys_dir.display(), args.code);
     if let Some((dir, plan)) = &node {
-        plan.create(dir, (keys.public.code, &keys.root), input::now())?;
+        let certificate = plan.create(dir, (keys.public.code, &keys.root), input::now())?;
+        super::node::register(&keys_dir, certificate, plan.mesh, args.addresses.first());
         keys.install_sealing_keys(dir)?;
         if is_new_member {
             vatra_node::config::directory::mark_new_member(dir)?;
@@ -151,10 +152,10 @@ fn plan_node(args: &RequestArgs, dir: &Path) -> anyhow::Result<NodePlan> {
         .clone()
         .or(name)
         .ok_or_else(|| usage("cannot derive a node name from --dir; specify it with --node"))?;
-    let first = args.addresses.first();
-    let port = first.map_or(MESH_PORT, DialAddress::port);
-    let wildcard: IpAddr = match first {
-        Some(DialAddress::Ip(address)) if address.is_ipv6() => Ipv6Addr::UNSPECIFIED.into(),
+    let first = args.addresses.iter().find(|address| address.mesh_port().is_some());
+    let port = first.and_then(DialAddress::mesh_port).unwrap_or(MESH_PORT);
+    let wildcard: IpAddr = match first.and_then(DialAddress::ip) {
+        Some(IpAddr::V6(_)) => Ipv6Addr::UNSPECIFIED.into(),
         _ => Ipv4Addr::UNSPECIFIED.into(),
     };
     let plan = NodePlan {

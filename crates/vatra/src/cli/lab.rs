@@ -28,7 +28,7 @@ pub(crate) struct NewArgs {
     /// Directory to create, with one subdirectory per node, such as DIR/ua-1.
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
-    /// First port. Node i (from 0) uses UDP port N+2i for links and TCP port N+2i+1 for its API.
+    /// First port. Node i (from 0) uses port N+2i for links and port N+2i+1 for its API.
     #[arg(long, value_name = "N", default_value_t = 4100)]
     base_port: u16,
     /// Address of each node, where {} is replaced by the node's number (from 1), such as 10.0.0.{}.

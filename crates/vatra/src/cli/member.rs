@@ -42,9 +42,9 @@ pub(crate) struct NewArgs {
     /// Member name.
     #[arg(long, value_name = "TEXT")]
     name: String,
-    /// Initial address of one of the member's nodes, such as node.example.org:4100 or 192.0.2.7:4100. Can be repeated.
-    /// Nodes announce later address changes automatically.
-    #[arg(long = "address", value_name = "HOST:PORT")]
+    /// Initial address of one of the member's nodes, such as node.example.org:4100, wss://node.example.org or a multiaddr.
+    /// Can be repeated, best first. Nodes announce later address changes automatically.
+    #[arg(long = "address", value_name = "ADDR")]
     addresses: Vec<DialAddress>,
     /// Output directory for root.key, sealing.key and member.toml. Existing files are never overwritten.
     #[arg(long, value_name = "DIR")]

@@ -4,15 +4,17 @@
 
 use std::io::ErrorKind;
 use std::net::{SocketAddr, UdpSocket};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Context, anyhow};
 use clap::{Args, Subcommand, ValueEnum};
 use serde_json::json;
-use vatra_node::config::directory::{NodePlan, certificate_text};
+use vatra_model::certificate::SignedCertificate;
+use vatra_node::config::directory::{NodePlan, PeerAddition, add_peers, certificate_text};
 use vatra_node::config::keys::Purpose;
 use vatra_node::config::{ConfigFile, EngineKind, NodeConfig, PeerSource};
+use vatra_transport::DialAddress;
 
 use super::backup::{self, BackupArgs, CloneArgs, RestoreArgs};
 use super::exit::Exit;
@@ -24,6 +26,7 @@ use super::reload;
 use super::sealing_keys::{self, KeyCommand};
 use super::target::Target;
 use crate::founding::MemberKeys;
+use crate::founding::node_register::NodeRegister;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum NodeCommand {
@@ -70,16 +73,16 @@ pub(crate) struct InitArgs {
     /// Key directory of the member (contains root.key).
     #[arg(long, value_name = "DIR")]
     member: PathBuf,
-    /// Site name, such as kyiv.
+    /// Site name, such as kyiv (default: the site of the nodes that were created with these keys).
     #[arg(long, value_name = "NAME")]
-    site: String,
+    site: Option<String>,
     /// Node name, such as kyiv-1.
     #[arg(long, value_name = "NAME")]
     node: String,
     /// Node directory to create. Existing files are never overwritten.
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
-    /// UDP address to listen on for links, such as 192.0.2.7:4100.
+    /// UDP and TCP address to listen on for links, such as 192.0.2.7:4100.
     #[arg(long, value_name = "ADDR")]
     mesh: SocketAddr,
     /// TCP address to serve the API on for local clients, such as 127.0.0.1:4101.
@@ -150,8 +153,12 @@ pub(crate) fn run(command: NodeCommand, target: &Target, out: &mut Printer) -> a
 fn init(args: &InitArgs, out: &mut Printer) -> anyhow::Result<Exit> {
     let member = MemberKeys::load(&args.member)?;
     let charter = args.charter.as_deref().map(input::read_charter).transpose()?;
+    let register = NodeRegister::read(&args.member)?;
+    let site = args.site.clone().map_or_else(|| register.default_site(), Ok)?;
+    let mut siblings = register.siblings(&site, &args.node);
+    siblings.retain(|sibling| charter.as_ref().is_none_or(|charter| charter.admit(&sibling.certificate).is_ok()));
     let plan = NodePlan {
-        site: args.site.clone(),
+        site,
         node: args.node.clone(),
         mesh: args.mesh,
         api: args.api.parse().context("invalid --api address")?,
@@ -164,13 +171,20 @@ fn init(args: &InitArgs, out: &mut Printer) -> anyhow::Result<Exit> {
     if !args.relay_only {
         member.install_sealing_keys(&args.dir)?;
     }
+    add_peers(&args.dir, &siblings)?;
     let key = certificate.certificate().key;
+    self::register(&args.member, certificate, args.mesh, None);
     let dir = args.dir.display();
     if out.is_json() {
-        out.json(&json!({"dir": args.dir, "node": args.node, "member": member.public.code, "key": key}))?;
+        out.json(
+            &json!({"dir": args.dir, "node": args.node, "member": member.public.code, "site": plan.site, "key": key}),
+        )?;
         return Ok(Exit::Success);
     }
-    out.line(&format!("created node {} of {}, key {key}", args.node, member.public.code))?;
+    out.line(&format!("created node {} of {} in site {}, key {key}", args.node, member.public.code, plan.site))?;
+    for PeerAddition { certificate, address, .. } in &siblings {
+        out.line(&format!("added {} of the same site as a peer at {address}", certificate.certificate().node))?;
+    }
     out.line(&format!("{dir}/admin.token  secret: API token (node.toml contains only its hash)"))?;
     if plan.charter.is_none() {
         print::hint(&format!("copy the charter to {dir}/charter.vatra before starting the node"));
@@ -178,10 +192,20 @@ fn init(args: &InitArgs, out: &mut Printer) -> anyhow::Result<Exit> {
     Ok(Exit::Success)
 }
 
+/// Records a new node in the key directory `keys`, with its listen address, or with `public` if that is a wildcard.
+///
+/// A failure is only a warning, because the keys may be on a read-only medium.
+pub(super) fn register(keys: &Path, certificate: SignedCertificate, listen: SocketAddr, public: Option<&DialAddress>) {
+    let address = if listen.ip().is_unspecified() { public.cloned() } else { Some(listen.into()) };
+    if let Err(error) = NodeRegister::record(keys, certificate, address) {
+        print::warning(&format!("later nodes will not learn of this one from the key directory: {error:#}"));
+    }
+}
+
 fn show(args: &DirArgs, out: &mut Printer) -> anyhow::Result<Exit> {
     let file = ConfigFile::read(&args.dir)?;
     let identity = file.identity()?;
-    let listen = file.mesh()?.listen;
+    let listen = file.mesh(&args.dir)?.listen;
     let text = certificate_text(&identity.certificate, listen);
     if out.is_json() {
         let line = text.lines().last().unwrap_or_default();
@@ -204,6 +228,12 @@ fn check(args: &DirArgs, out: &mut Printer) -> anyhow::Result<Exit> {
         check_address("api.tls.listen", tls.listen, "0.0.0.0 or [::] to listen on all interfaces")?;
         if let Some(error) = tls.certificate.error() {
             return Err(anyhow!("api.tls: {error}; the node can still run, but cannot serve remote clients"));
+        }
+    }
+    if let Some(fallback) = &config.mesh.fallback {
+        fallback.load()?;
+        if let Some(error) = fallback.tls.as_ref().and_then(|tls| tls.certificate.error()) {
+            return Err(anyhow!("mesh.tls: {error}; the node can still run, but cannot accept wss:// links"));
         }
     }
     let epoch = config.charter.current();

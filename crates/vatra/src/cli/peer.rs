@@ -33,7 +33,7 @@ pub(crate) struct AddArgs {
     /// Certificate file of the peer, as printed by `vatra node show`.
     #[arg(long, value_name = "FILE")]
     certificate: PathBuf,
-    /// UDP address of the peer, such as 192.0.2.7:4100 or node.example.org:4100. A host name is resolved on every
+    /// Address of the peer, such as node.example.org:4100 or wss://node.example.org. A host name is resolved on every
     /// connection attempt.
     #[arg(long, value_name = "HOST:PORT")]
     address: DialAddress,
@@ -46,7 +46,7 @@ pub(crate) struct AddArgs {
 pub(crate) struct SetArgs {
     #[command(flatten)]
     peer: PeerName,
-    /// New UDP address of the peer.
+    /// New address of the peer.
     #[arg(long, value_name = "HOST:PORT")]
     address: Option<DialAddress>,
     /// Whether this node dials the peer. If false, it only accepts connections from the peer.

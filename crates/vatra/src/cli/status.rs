@@ -41,7 +41,7 @@ pub(crate) fn status(target: &Target, out: &mut Printer) -> anyhow::Result<Exit>
         let up = links.iter().filter(|link| text(link, "state") == "up").count();
         let heading = format!("{up} of {} links up", links.len());
         out.line(&health(up == links.len(), &heading))?;
-        out.table(&["node", "member", "state", "since", "rtt"], links.iter().map(link_row).collect())?;
+        out.table(&["node", "member", "state", "transport", "since", "rtt"], links.iter().map(link_row).collect())?;
     }
     Ok(Exit::Success)
 }
@@ -219,7 +219,11 @@ fn link_row(link: &Value) -> Vec<String> {
         Some(name) => name.to_owned(),
         None => print::truncate(&text(link, "node"), 16),
     };
-    vec![node, text(link, "member"), state, text(link, "since"), rtt]
+    let transport = match link["transport"].as_str() {
+        Some(transport) if link["proxied"] == true => format!("{transport} via proxy"),
+        transport => transport.unwrap_or("-").to_owned(),
+    };
+    vec![node, text(link, "member"), state, transport, text(link, "since"), rtt]
 }
 
 /// Returns the items of an array field, or an empty slice if the field is absent.
@@ -266,7 +270,7 @@ mod tests {
         assert_eq!(facts.first(), Some(&("node", "kyiv-1".to_owned())));
         assert_eq!(facts.last(), Some(&("store", "state ok".to_owned())));
         let link = json!({"node": "ab".repeat(32), "member": "LT", "state": "up", "since": "s", "rtt_ms": 1.25});
-        assert_eq!(link_row(&link), ["abababababababa…", "LT", "up", "s", "1.2 ms"]);
+        assert_eq!(link_row(&link), ["abababababababa…", "LT", "up", "-", "s", "1.2 ms"]);
     }
 
     #[test]

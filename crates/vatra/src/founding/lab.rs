@@ -77,7 +77,7 @@ pub(crate) struct LabNode {
     pub(crate) member: MemberCode,
     /// Node directory.
     pub(crate) dir: PathBuf,
-    /// UDP address for links.
+    /// Address for links.
     pub(crate) mesh: SocketAddr,
     /// TCP address of the API.
     pub(crate) api: SocketAddr,

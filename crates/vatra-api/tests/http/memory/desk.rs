@@ -93,6 +93,9 @@ pub(super) fn status(memory: &Memory) -> Status {
         contacts: 0,
         position: *memory.durable.borrow(),
         links: vec![LinkStatus {
+            transport: Some(vatra_api::LinkTransport::Quic),
+            proxied: false,
+            route_failure: None,
             node: NodeKey([2; 32]),
             name: None,
             member: member("LT"),

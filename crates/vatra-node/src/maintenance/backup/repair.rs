@@ -38,7 +38,7 @@ use crate::bundles::RESERVED_BYTES;
 use crate::config::NodeConfig;
 use crate::core::boot;
 use crate::health::free_space;
-use crate::runtime::address_book::ADDRESS_BOOK_KEY;
+use crate::runtime::address_book::{ADDRESS_BOOK_KEY, RESOLVED_NAMES_KEY};
 
 /// Suffix for a store that a repair has replaced. It is followed by the time in milliseconds since the Unix epoch.
 const KEPT: &str = "before-repair-";
@@ -322,8 +322,8 @@ fn carried_over(old: &Reader, snapshot: &Snapshot) -> Commit {
     {
         incarnations::append(&mut commit, history, last);
     }
-    if let Ok(Some(addresses)) = snapshot.meta(ADDRESS_BOOK_KEY) {
-        commit.meta.push((ADDRESS_BOOK_KEY, addresses));
+    for key in [ADDRESS_BOOK_KEY, RESOLVED_NAMES_KEY] {
+        commit.meta.extend(snapshot.meta(key).ok().flatten().map(|addresses| (key, addresses)));
     }
     if let Ok(mut progress) = stored_deletion_progress(old) {
         // The rebuild has applied every stored change, but only a restoration finds the entries that are missing.

@@ -12,6 +12,7 @@ use super::{Driver, HOUSEKEEPING_INTERVAL};
 use crate::maintenance::mark_own_logs_complete;
 use crate::runtime::address_book::AddressBook;
 use crate::runtime::peer_policy::{Bans, PeerPolicy};
+use crate::site::host::are_siblings;
 
 /// Time after startup during which a node in a large mesh relies on its neighbours to reach the other nodes, rather
 /// than dialling them.
@@ -88,10 +89,16 @@ impl Driver {
         let replica = self.core.replica();
         let reachable = replica.reachable();
         let neighbours = &mut self.neighbours;
-        neighbours.address_book.learn(trust, replica.addresses());
+        let (own, own_addresses) = (self.mesh.node(), self.mesh.interface_addresses());
+        let announced = replica.addresses(|node| are_siblings(trust, &own, node)).map(|(node, mut addresses)| {
+            // Hosts share the addresses of their container bridges.
+            addresses.retain(|address| !own_addresses.contains(address));
+            (node, addresses)
+        });
+        neighbours.address_book.learn(trust, announced);
         neighbours.selected_during_startup = neighbours.started_at.elapsed() < STARTUP_PERIOD;
         let (addresses, is_starting) = (neighbours.address_book.iter(), neighbours.selected_during_startup);
-        self.mesh.set_peers(neighbours.policy.peers(trust, self.mesh.node(), addresses, &reachable, is_starting));
+        self.mesh.set_peers(neighbours.policy.peers(trust, own, addresses, &reachable, is_starting));
         neighbours.reachable = (Instant::now(), reachable);
     }
 
@@ -101,6 +108,7 @@ impl Driver {
         if !self.core.is_writable() {
             return;
         }
+        self.neighbours.address_book.set_names(self.mesh.resolved_names());
         let mut commit = self.neighbours.address_book.take_pending_commit(now).unwrap_or_default();
         let (incarnation, is_complete) =
             (self.core.replica().incarnation(), self.core.replica().has_complete_own_logs());

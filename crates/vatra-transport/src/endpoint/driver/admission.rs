@@ -6,16 +6,15 @@ use std::time::Instant;
 
 use vatra_model::NodeKey;
 
-use super::dials::{DialError, DialFailure, DialResult};
 use super::{Driver, PENDING_EVENTS_MAX};
 use crate::address::DialAddress;
 use crate::config::Admission;
 use crate::counters::increment;
-use crate::dialer::{Destination, Outcome};
+use crate::dialer::Destination;
 use crate::events::{DownReason, LinkEvent, PendingEvent, RejectReason};
 
 /// Maximum number of addresses dialled per peer.
-pub(super) const ADDRESSES_PER_PEER_MAX: usize = 8;
+const ADDRESSES_PER_PEER_MAX: usize = 8;
 
 /// Maximum number of concurrent connections per peer. Dial attempts overlap, and a restarted peer reconnects while its
 /// old connection is still open.
@@ -45,6 +44,7 @@ impl Driver {
                 self.perform(actions);
             }
         }
+        self.histories.retain(|node, _| self.admitted.contains(node));
         self.plan_dials();
     }
 
@@ -68,7 +68,7 @@ impl Driver {
     }
 
     /// Updates the dialer's targets. An address configured without a key uses the key that was last learned there.
-    fn plan_dials(&mut self) {
+    pub(super) fn plan_dials(&mut self) {
         let mut plan: BTreeMap<Destination, Vec<DialAddress>> = BTreeMap::new();
         let mut configured = BTreeSet::new();
         for peer in &self.desired.peers {
@@ -90,57 +90,12 @@ impl Driver {
         }
         self.selector.reserve_for(configured);
         self.shared.failed_dials().retain(|to, _| plan.contains_key(to));
+        self.dials.cancel(|to| !plan.contains_key(to));
         self.dialer.set_targets(Instant::now(), plan, &self.selector.connected());
     }
 
-    pub(super) fn dial(&mut self, to: Destination, addresses: &[SocketAddr]) {
-        if matches!(to, Destination::Node(node) if !self.may_link(node)) {
-            return self.dialer.attempt_ended(&to, Outcome::Rejected);
-        }
-        increment(&self.shared.totals.dials);
-        self.dials.start(&self.listening, to, addresses);
-    }
-
-    pub(super) fn on_dialed(&mut self, DialResult { to, result }: DialResult) {
-        let failures = match result {
-            Ok(result) => {
-                self.dialer.attempt_ended(&to, Outcome::Connected);
-                if let Destination::Address(address) = to {
-                    self.record_learned_key(address, result.node);
-                }
-                return self.on_authenticated(result, true);
-            }
-            Err(failures) => failures,
-        };
-        tracing::debug!(?to, ?failures, "dial failed");
-        let other = failures.iter().find_map(|failure| match failure.cause {
-            DialError::WrongKey(node) => Some((node, failure.address)),
-            _ => None,
-        });
-        self.dialer.attempt_ended(&to, if other.is_some() { Outcome::Rejected } else { Outcome::TimedOut });
-        increment(&self.shared.totals.dials_failed);
-        match (&to, other) {
-            (Destination::Address(address), Some((own, _))) => return self.record_learned_key(address.clone(), own),
-            (Destination::Node(expected), Some((node, remote))) => {
-                let known = self.learned.len();
-                self.learned.retain(|_, answered| answered != expected);
-                if self.learned.len() < known {
-                    // A learned address now belongs to a different node.
-                    self.plan_dials();
-                } else {
-                    self.reject(node, remote, RejectReason::WrongKey { expected: *expected });
-                }
-            }
-            (_, None) => {}
-        }
-        if self.dialer.needs_connection(&to) {
-            let reason = failures.iter().map(DialFailure::to_string).collect::<Vec<_>>().join(", ");
-            self.shared.failed_dials().insert(to, reason);
-        }
-    }
-
     /// Records the key of the node at an address that was configured without a key.
-    fn record_learned_key(&mut self, address: DialAddress, node: NodeKey) {
+    pub(super) fn record_learned_key(&mut self, address: DialAddress, node: NodeKey) {
         self.learned.retain(|address, _| self.desired.peers.iter().any(|peer| peer.address == *address));
         self.learned.insert(address, node);
         self.plan_dials();

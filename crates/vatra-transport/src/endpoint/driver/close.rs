@@ -1,69 +1,17 @@
-//! Connection close codes, and reporting of failed link setups and of link takeovers between processes that share a
+//! Selection of close codes, and reporting of failed link setups and of link takeovers between processes that share a
 //! key.
 
-use std::net::SocketAddr;
 use std::time::Instant;
 
-use quinn::{ConnectionError, VarInt};
 use vatra_model::NodeKey;
 
-use super::Driver;
+use super::{ConnectionState, Driver};
+use crate::connection::{CloseCause, CloseCode};
 use crate::dialer::Destination;
 use crate::events::{DownReason, LinkEvent, LinkId, PendingEvent, RejectReason};
 use crate::link::Link;
 use crate::selection::{Action, CloseReason};
 use crate::takeovers::Holders;
-
-/// Application error code sent to the peer in the QUIC `CONNECTION_CLOSE` frame.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[repr(u32)]
-pub(super) enum CloseCode {
-    /// Normal close: the node is shutting down or does not need the connection.
-    Done = 0,
-    /// The peer's key is not allowed.
-    NotAllowed = 1,
-    /// A drill has cut the link.
-    Cut = 2,
-    /// The link limit has been reached.
-    Full = 3,
-    /// The peer violated the protocol or uses a different version.
-    Protocol = 4,
-    /// The peer failed the liveness check.
-    Silent = 5,
-    /// Another connection with the same key carries the link.
-    Duplicate = 6,
-}
-
-impl CloseCode {
-    const ALL: [CloseCode; 7] = [
-        CloseCode::Done,
-        CloseCode::NotAllowed,
-        CloseCode::Cut,
-        CloseCode::Full,
-        CloseCode::Protocol,
-        CloseCode::Silent,
-        CloseCode::Duplicate,
-    ];
-
-    /// Describes a close code received from the peer. Unknown codes are treated as a normal close.
-    fn describe(code: VarInt) -> &'static str {
-        match CloseCode::ALL.into_iter().find(|known| VarInt::from(*known) == code).unwrap_or(CloseCode::Done) {
-            CloseCode::Done => "the peer closed the link",
-            CloseCode::NotAllowed => "the peer does not allow this node's key",
-            CloseCode::Cut => "the link was cut by a drill on the peer",
-            CloseCode::Full => "the peer has reached its link limit",
-            CloseCode::Protocol => "the peer reported a link protocol violation or version mismatch",
-            CloseCode::Silent => "the peer timed out waiting for this node",
-            CloseCode::Duplicate => "the peer has another connection with this node's key",
-        }
-    }
-}
-
-impl From<CloseCode> for VarInt {
-    fn from(code: CloseCode) -> VarInt {
-        VarInt::from_u32(code as u32)
-    }
-}
 
 impl From<RejectReason> for CloseCode {
     fn from(reason: RejectReason) -> CloseCode {
@@ -83,6 +31,8 @@ impl From<&CloseReason> for CloseCode {
             CloseReason::TooManyLinks => CloseCode::Full,
             CloseReason::Down(reason) => match reason {
                 DownReason::Silent { .. } => CloseCode::Silent,
+                DownReason::Stalled => CloseCode::Stalled,
+                DownReason::Migrated => CloseCode::Migrated,
                 DownReason::Revoked | DownReason::NotAdmitted => CloseCode::NotAllowed,
                 DownReason::Cut => CloseCode::Cut,
                 DownReason::Replaced => CloseCode::Duplicate,
@@ -93,37 +43,33 @@ impl From<&CloseReason> for CloseCode {
     }
 }
 
-/// Returns a human-readable description of why a connection ended.
-pub(super) fn describe_error(error: &ConnectionError) -> String {
-    match error {
-        ConnectionError::ApplicationClosed(closed) => CloseCode::describe(closed.error_code).to_owned(),
-        ConnectionError::TimedOut => "timed out waiting for the peer".to_owned(),
-        ConnectionError::LocallyClosed => "closed by this node".to_owned(),
-        error => error.to_string(),
+impl ConnectionState {
+    /// Returns whether `new` may come from a second process with the peer's key while this connection is in use.
+    ///
+    /// One process changes its address whenever it changes its route, and a restarted process keeps it.
+    fn is_contested_by(&self, new: &ConnectionState) -> bool {
+        let is_same_process = self.link.process.get().is_some_and(|process| new.link.process.get() == Some(process));
+        self.link.remote != new.link.remote && !is_same_process && !new.is_migration && self.liveness.is_recently_seen()
     }
 }
 
 impl Driver {
-    /// Returns whether the node's live link from another address is protected against a takeover from `remote`.
-    pub(super) fn protects_link(&self, now: Instant, node: NodeKey, remote: SocketAddr) -> bool {
-        let selected = self.selector.selected(&node).and_then(|link| self.state.get(&link));
-        let is_used = selected.is_some_and(|state| state.link.remote != remote && state.liveness.is_recently_seen());
-        is_used && self.takeovers.protects(now, &node)
+    /// Returns whether the live link to the peer of the connection `id` is protected against a takeover by it.
+    pub(super) fn protects_link(&self, now: Instant, id: LinkId) -> bool {
+        let Some(new) = self.state.get(&id) else { return false };
+        let selected = self.selector.selected(&new.link.node).and_then(|link| self.state.get(&link));
+        selected.is_some_and(|state| state.is_contested_by(new)) && self.takeovers.protects(now, &new.link.node)
     }
 
-    /// Records a takeover if `actions` replace a link that is still live and comes from a different address.
-    pub(super) fn record_takeover(&mut self, now: Instant, node: NodeKey, remote: SocketAddr, actions: &[Action]) {
-        if !self.admitted.contains(&node) {
-            return;
-        }
+    /// Records a takeover if `actions` replace a live link with the connection `id` of another process.
+    pub(super) fn record_takeover(&mut self, now: Instant, id: LinkId, actions: &[Action]) {
+        let Some(new) = self.state.get(&id).filter(|new| self.admitted.contains(&new.link.node)) else { return };
         let lost = actions.iter().find_map(|action| match action {
             Action::Down(link, DownReason::Replaced) => self.state.get(link),
             _ => None,
         });
-        let Some(before) = lost.filter(|held| held.link.remote != remote && held.liveness.is_recently_seen()) else {
-            return;
-        };
-        let holders = [before.link.remote, remote];
+        let Some(before) = lost.filter(|held| held.is_contested_by(new)) else { return };
+        let (node, holders) = (new.link.node, [before.link.remote, new.link.remote]);
         // Every peer derives its rank from the same key order, so adjacent peers favour different processes.
         let own = self.shared.node();
         let rank = self.admitted.iter().filter(|key| **key != node && **key < own).count();
@@ -147,14 +93,14 @@ impl Driver {
     }
 
     /// Records the peer's close reason for a connection that never became a link.
-    pub(super) fn record_setup_failure(&mut self, link: &Link, ended: Option<&ConnectionError>) {
+    pub(super) fn record_setup_failure(&mut self, link: &Link, ended: Option<&CloseCause>) {
         let to = Destination::Node(link.node);
         let is_linked = link.has_been_up() || self.selector.connected().contains_key(&link.node);
-        if let Some(error @ ConnectionError::ApplicationClosed(_)) = ended
+        if let Some(CloseCause::ByPeer(code)) = ended
             && !is_linked
             && self.dialer.is_target(&to)
         {
-            self.shared.failed_dials().insert(to, format!("{}: {}", link.remote, describe_error(error)));
+            self.shared.failed_dials().insert(to, format!("{} over {}: {code}", link.remote, link.transport));
         }
     }
 }

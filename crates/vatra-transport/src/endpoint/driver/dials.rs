@@ -1,154 +1,169 @@
-//! QUIC handshakes for outgoing and incoming connections.
+//! Outgoing connections: dials of unlinked peers, and attempts to move links to better routes.
 
-use std::fmt;
-use std::net::SocketAddr;
-use std::sync::Arc;
-use std::time::Duration;
+use std::collections::BTreeMap;
+use std::time::Instant;
 
-use quinn::{ClientConfig, Connection, ConnectionError, Endpoint, Incoming, TransportConfig};
-use rustls::crypto::CryptoProvider;
 use tokio::task::JoinSet;
-use tokio::time::timeout;
-use vatra_model::NodeKey;
+use tokio_util::sync::CancellationToken;
 
-use crate::dialer::Destination;
-use crate::endpoint::{can_reach, dial_only};
-use crate::identity::Identity;
-use crate::tls::{KeyExpectation, client_config, peer_key};
+use super::{ConnectionState, Driver};
+use crate::address::DialAddress;
+use crate::connection::{DialError, Transport};
+use crate::counters::increment;
+use crate::dialer::{Attempt, Destination, Effort, Outcome};
+use crate::events::{LinkId, RejectReason};
+use crate::race::{DialFailure, Race, RaceResult, Rank, RouteSource};
 
-/// Placeholder TLS server name. One is required, but peers are verified by key.
-const SERVER_NAME: &str = "node";
-
-/// Outgoing connection attempts and the configuration that they need.
+/// Attempts in progress.
+#[derive(Default)]
 pub(super) struct Dials {
-    identity: Identity,
-    provider: Arc<CryptoProvider>,
-    transport: Arc<TransportConfig>,
-    handshake_timeout: Duration,
     pub(super) tasks: JoinSet<DialResult>,
+    /// Cancels the attempts to each destination.
+    cancellations: BTreeMap<Destination, CancellationToken>,
 }
 
-/// Result of a connection attempt.
-pub(super) struct DialResult {
-    pub(super) to: Destination,
-    pub(super) result: Result<AuthenticatedConnection, Vec<DialFailure>>,
-}
-
-/// A connection whose peer has proven its key.
-pub(super) struct AuthenticatedConnection {
-    pub(super) connection: Connection,
-    pub(super) node: NodeKey,
-}
-
-/// Failure to reach the intended peer at one address.
-#[derive(Debug)]
-pub(super) struct DialFailure {
-    pub(super) address: SocketAddr,
-    pub(super) cause: DialError,
-}
-
-#[derive(Debug)]
-pub(super) enum DialError {
-    Timeout,
-    /// A node with an unexpected key responded, possibly this node itself.
-    WrongKey(NodeKey),
-    Failed(String),
-}
-
-impl fmt::Display for DialFailure {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let address = self.address;
-        match &self.cause {
-            DialError::Timeout => write!(f, "no response from {address}"),
-            DialError::WrongKey(_) => write!(f, "the node at {address} has a different key"),
-            DialError::Failed(reason) => write!(f, "{address}: {reason}"),
-        }
-    }
+/// Result of a task in [`Dials`].
+pub(super) enum DialResult {
+    /// The result is `None` if the attempt was cancelled.
+    Attempt(Attempt, Option<RaceResult>),
+    /// An attempt to replace this link.
+    Migration(LinkId, RaceResult),
 }
 
 impl Dials {
-    pub(super) fn new(identity: Identity, transport: Arc<TransportConfig>, handshake_timeout: Duration) -> Dials {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
-        Dials { identity, provider, transport, handshake_timeout, tasks: JoinSet::new() }
+    /// Cancels the attempts to the destinations that `is_obsolete` selects.
+    pub(super) fn cancel(&mut self, is_obsolete: impl Fn(&Destination) -> bool) {
+        self.cancellations.iter().filter(|(to, _)| is_obsolete(to)).for_each(|(_, token)| token.cancel());
+        self.cancellations.retain(|_, token| !token.is_cancelled());
+    }
+}
+
+impl Driver {
+    pub(super) fn dial(&mut self, attempt: Attempt) {
+        increment(&self.shared.totals.dials);
+        let race = self.race(&attempt.to, attempt.addresses.clone(), attempt.effort);
+        let cancellation = self.dials.cancellations.entry(attempt.to.clone()).or_default().clone();
+        self.dials
+            .tasks
+            .spawn(async move { DialResult::Attempt(attempt, cancellation.run_until_cancelled(race.run()).await) });
     }
 
-    /// Dials all addresses of a peer concurrently and keeps the first connection that succeeds.
-    pub(super) fn start(&mut self, listening: &Endpoint, to: Destination, addresses: &[SocketAddr]) {
-        let mut attempts = JoinSet::new();
-        let mut failures = Vec::new();
-        for &address in addresses {
-            match endpoint_for(listening, address) {
-                Ok(endpoint) => drop(attempts.spawn(self.dial(endpoint, &to, address))),
-                Err(error) => failures.push(DialFailure { address, cause: DialError::Failed(error.to_string()) }),
-            }
-        }
-        self.tasks.spawn(async move {
-            while let Some(ended) = attempts.join_next().await {
-                match ended {
-                    Ok(Ok(peer)) => return DialResult { to, result: Ok(peer) },
-                    Ok(Err(failure)) => failures.push(failure),
-                    Err(_) => {}
-                }
-            }
-            DialResult { to, result: Err(failures) }
-        });
-    }
-
-    fn dial(
-        &self,
-        endpoint: Endpoint,
-        to: &Destination,
-        address: SocketAddr,
-    ) -> impl Future<Output = Result<AuthenticatedConnection, DialFailure>> + use<> {
-        let node = match to {
+    fn race(&self, to: &Destination, addresses: Vec<DialAddress>, effort: Effort) -> Race {
+        let expected = match to {
             Destination::Node(node) => Some(*node),
             Destination::Address(_) => None,
         };
-        let expected = KeyExpectation::new(self.identity.node(), node);
-        let mut config = ClientConfig::new(client_config(&self.identity, &self.provider, expected.clone()));
-        config.transport_config(self.transport.clone());
-        let handshake_timeout = self.handshake_timeout;
-        async move {
-            let failed = |cause| DialFailure { address, cause };
-            let connecting = endpoint
-                .connect_with(config, address, SERVER_NAME)
-                .map_err(|error| failed(DialError::Failed(error.to_string())))?;
-            match timeout(handshake_timeout, connecting).await {
-                Ok(Ok(connection)) => match expected.proven_key() {
-                    Some(node) => Ok(AuthenticatedConnection { connection, node }),
-                    None => Err(failed(DialError::Failed("the peer presented no key".to_owned()))),
-                },
-                Err(_) | Ok(Err(ConnectionError::TimedOut)) => Err(failed(DialError::Timeout)),
-                Ok(Err(error)) => Err(failed(match expected.proven_key() {
-                    Some(other) if node != Some(other) => DialError::WrongKey(other),
-                    _ => DialError::Failed(error.to_string()),
-                })),
+        let history = expected.map(|node| self.history(node)).unwrap_or_default();
+        let prefers_tcp = history.prefers_tcp() && self.network.upgrader.is_some();
+        let (network, segment_bytes) = (self.network.clone(), history.segment_bytes());
+        Race { network, expected, addresses, effort, prefers_tcp, segment_bytes, current: None }
+    }
+
+    /// Tries better routes for the links that are due, which keep working in the meantime.
+    pub(super) fn start_migrations(&mut self, now: Instant) {
+        let due = self.state.iter().filter(|(_, state)| state.next_migration.is_some_and(|at| at <= now));
+        for id in Vec::from_iter(due.map(|(id, _)| *id)) {
+            let race = self.migration(&self.state[&id]);
+            if race.has_routes() {
+                self.state.entry(id).and_modify(|state| state.next_migration = None);
+                self.dials.tasks.spawn(async move { DialResult::Migration(id, race.run().await) });
+            } else {
+                self.schedule_migration(id);
             }
         }
     }
-}
 
-/// Returns the listening endpoint, or a new client endpoint if the peer uses the other address family.
-fn endpoint_for(listening: &Endpoint, remote: SocketAddr) -> std::io::Result<Endpoint> {
-    if can_reach(listening.local_addr()?, remote) { Ok(listening.clone()) } else { dial_only(remote) }
-}
-
-/// Performs the handshake of an incoming connection. Returns `None` if it fails or times out.
-pub(super) async fn accept_incoming(
-    incoming: Incoming,
-    handshake_timeout: Duration,
-) -> Option<AuthenticatedConnection> {
-    let remote = incoming.remote_address();
-    let connected = async { incoming.accept()?.await };
-    match timeout(handshake_timeout, connected).await {
-        Ok(Ok(connection)) => peer_key(&connection).map(|node| AuthenticatedConnection { connection, node }),
-        Ok(Err(error)) => {
-            tracing::debug!(%remote, %error, "incoming handshake failed");
-            None
-        }
-        Err(_) => {
-            tracing::debug!(%remote, "incoming handshake timed out");
-            None
+    fn migration(&self, state: &ConnectionState) -> Race {
+        let to = Destination::Node(state.link.node);
+        let mut addresses = self.dialer.addresses(&to).to_vec();
+        addresses.retain(|address| !state.foreign_addresses.contains(address));
+        // Only the node that dialled knows the route. The other node can only offer a better transport.
+        let position = |dialled| addresses.iter().position(|address| address == dialled);
+        let current = Rank {
+            is_fallback: state.link.transport != Transport::Quic,
+            is_indirect: state.link.source.is_some_and(RouteSource::is_indirect),
+            address: state.dialled.as_ref().and_then(position).unwrap_or(0),
+        };
+        Race {
+            current: Some(current),
+            prefers_tcp: false,
+            ..self.race(&to, addresses, Effort::migration(state.migrations))
         }
     }
+
+    pub(super) fn schedule_migration(&mut self, id: LinkId) {
+        let Some(history) = self.state.get(&id).map(|state| self.history(state.link.node)) else { return };
+        self.state.entry(id).and_modify(|state| {
+            state.next_migration =
+                Some(Instant::now() + history.migration_delay(state.migrations, state.dialled.is_some()));
+            state.migrations = state.migrations.saturating_add(1);
+        });
+    }
+
+    pub(super) fn on_dialed(&mut self, result: DialResult) {
+        match result {
+            DialResult::Attempt(attempt, None) => self.dialer.attempt_ended(&attempt.to, Outcome::Failed),
+            DialResult::Attempt(Attempt { to, .. }, Some(Ok((peer, route)))) => {
+                self.dialer.attempt_ended(&to, Outcome::Connected);
+                if let Destination::Address(address) = to {
+                    self.record_learned_key(address, peer.node);
+                }
+                self.on_authenticated(peer, Some(route), false);
+            }
+            DialResult::Attempt(attempt, Some(Err(failures))) => self.on_dial_failed(attempt, &failures),
+            DialResult::Migration(id, result) => {
+                self.schedule_migration(id);
+                match (result, self.state.get_mut(&id)) {
+                    (Ok((peer, route)), current) => {
+                        let is_migration = current.is_some();
+                        self.on_authenticated(peer, Some(route), is_migration);
+                    }
+                    (Err(failures), Some(state)) => {
+                        let foreign = failures.iter().filter(|failure| matches!(failure.cause, DialError::WrongKey(_)));
+                        state.foreign_addresses.extend(foreign.map(|failure| failure.address.clone()));
+                        state.link.set_route_failure(describe(&failures));
+                    }
+                    (Err(_), None) => {}
+                }
+            }
+        }
+    }
+
+    fn on_dial_failed(&mut self, Attempt { to, effort, .. }: Attempt, failures: &[DialFailure]) {
+        tracing::debug!(?to, ?failures, "dial failed");
+        let is_slow =
+            |failure: &DialFailure| matches!(failure.cause, DialError::HandshakeTimeout | DialError::PacketSize);
+        self.dialer.attempt_ended(&to, if failures.iter().any(is_slow) { Outcome::TimedOut } else { Outcome::Failed });
+        increment(&self.shared.totals.dials_failed);
+        let other = failures.iter().find_map(|failure| match failure.cause {
+            DialError::WrongKey(node) => Some((node, failure.remote)),
+            _ => None,
+        });
+        match (&to, other) {
+            (Destination::Address(address), Some((own, _))) => return self.record_learned_key(address.clone(), own),
+            (Destination::Node(expected), Some((node, remote))) => {
+                let known = self.learned.len();
+                self.learned.retain(|_, answered| answered != expected);
+                if self.learned.len() < known {
+                    // A learned address now belongs to a different node.
+                    self.plan_dials();
+                } else if let Some(remote) = remote {
+                    self.reject(node, remote, RejectReason::WrongKey { expected: *expected });
+                }
+            }
+            (_, None) => {}
+        }
+        // An attempt that left out the default TCP route would replace a complete report with a partial one.
+        let is_complete = effort.tcp_source == Some(0) || other.is_some();
+        if self.dialer.needs_connection(&to) && is_complete && !failures.is_empty() {
+            self.shared.failed_dials().insert(to, describe(failures));
+        }
+    }
+}
+
+/// Describes the failures in an order that does not depend on their timing.
+fn describe(failures: &[DialFailure]) -> String {
+    let mut lines = Vec::from_iter(failures.iter().map(DialFailure::to_string));
+    lines.sort_unstable();
+    lines.join("; ")
 }

@@ -3,10 +3,12 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use futures::future::join_all;
 use tokio::time::timeout;
 use vatra_model::NodeKey;
 
 use super::Driver;
+use crate::connection::CloseCode;
 use crate::events::DownReason;
 
 /// Timeouts of the shutdown phases: draining the queues, delivery and closing. They total less than a second.
@@ -21,7 +23,8 @@ impl Driver {
         self.shared.remove_all_links();
         self.dialer.set_targets(Instant::now(), BTreeMap::new(), &BTreeMap::new());
         self.dials.tasks.abort_all();
-        self.handshakes.abort_all();
+        self.quic_handshakes.abort_all();
+        self.tcp_handshakes.abort_all();
         let until = Instant::now() + DRAIN_TIMEOUT;
         while links.values().any(|link| !link.is_drained()) && Instant::now() < until {
             self.poll_reports(Duration::from_millis(5)).await;
@@ -32,13 +35,14 @@ impl Driver {
         while !links.is_empty() && Instant::now() < arrived {
             self.poll_reports(Duration::from_millis(5)).await;
         }
+        let closed = join_all(self.state.values().map(|state| state.connection.close(CloseCode::Done)));
         let nodes: Vec<NodeKey> = self.state.values().map(|state| state.link.node).collect();
         for node in nodes {
             let actions = self.selector.end_node(node, &DownReason::Shutdown);
             self.perform(actions);
         }
         // Wait until the close frames have been sent and the connections have drained.
-        let _ = timeout(CLOSE_TIMEOUT, self.listening.wait_idle()).await;
+        let _ = timeout(CLOSE_TIMEOUT, closed).await;
         for pending in self.pending_events.drain(..) {
             // If the application's event queue is full or closed, it misses these final events.
             let _ = self.senders.links.try_send(pending);

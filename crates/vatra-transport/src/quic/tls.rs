@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{AlwaysResolvesClientRawPublicKeys, Resumption};
-use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms, ring, verify_tls13_signature_with_raw_key};
+use rustls::crypto::{WebPkiSupportedAlgorithms, ring, verify_tls13_signature_with_raw_key};
 use rustls::pki_types::{CertificateDer, ServerName, SubjectPublicKeyInfoDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{AlwaysResolvesServerRawPublicKeys, NoServerSessionStorage};
@@ -61,11 +61,8 @@ pub(crate) fn server_config(identity: &Identity) -> Arc<QuicServerConfig> {
 
 /// Builds the TLS configuration for one dial. If the peer's key is not the expected one, the handshake fails before the
 /// peer accepts the connection.
-pub(crate) fn client_config(
-    identity: &Identity,
-    provider: &Arc<CryptoProvider>,
-    expected: Arc<KeyExpectation>,
-) -> Arc<QuicClientConfig> {
+pub(crate) fn client_config(identity: &Identity, expected: Arc<KeyExpectation>) -> Arc<QuicClientConfig> {
+    let provider = Arc::new(ring::default_provider());
     let algorithms = provider.signature_verification_algorithms;
     let mut config = ClientConfig::builder_with_provider(provider.clone())
         .with_protocol_versions(&[&TLS13])
@@ -74,7 +71,6 @@ pub(crate) fn client_config(
         .with_custom_certificate_verifier(Arc::new(ExpectedKeyVerifier { expected, algorithms }))
         .with_client_cert_resolver(Arc::new(AlwaysResolvesClientRawPublicKeys::new(identity.key())));
     config.alpn_protocols = vec![ALPN.to_vec()];
-    config.enable_sni = false;
     config.resumption = Resumption::disabled();
     Arc::new(config.try_into().expect("the ring provider has QUIC's initial cipher suite"))
 }

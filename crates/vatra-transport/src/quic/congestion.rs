@@ -42,6 +42,15 @@ const MIN_RTT_TTL: Duration = Duration::from_secs(30);
 /// Time for which the sender may be application-limited before its rate samples are discarded.
 const RATE_TTL: Duration = Duration::from_secs(30);
 
+/// Packets up to this size fit in any path, in bytes.
+const SMALL_PACKET_BYTES: u64 = 400;
+/// The packet size that QUIC requires of a path, in bytes. quinn handles the loss of larger packets by lowering the MTU.
+const BASE_PACKET_BYTES: u64 = 1_200;
+/// Difference in size up to which a packet counts as a retransmission of another, in bytes.
+const SIZE_TOLERANCE_BYTES: u64 = 64;
+/// Number of large packets without an acknowledgement from which a path counts as dropping them.
+const UNACKNOWLEDGED_MAX: u32 = 3;
+
 /// Creates a controller for each new path.
 #[derive(Debug)]
 pub(crate) struct Factory;
@@ -57,10 +66,61 @@ impl ControllerFactory for Factory {
 /// quinn 0.11 stops processing acknowledgements once a connection is closing, so a full window would block the close
 /// frame and the peer would have to wait for a timeout.
 pub(crate) fn close(connection: &Connection, code: VarInt) {
-    if let Ok(controller) = connection.congestion_state().into_any().downcast::<BdpController>() {
-        controller.is_closing.store(true, Ordering::Relaxed);
+    if let Some(controller) = controller(connection) {
+        controller.phase.is_closing.store(true, Ordering::Relaxed);
     }
     connection.close(code, b"");
+}
+
+/// Marks the end of the handshake, some of whose packets are never acknowledged.
+pub(crate) fn mark_established(connection: &Connection) {
+    controller(connection).inspect(|controller| controller.phase.is_established.store(true, Ordering::Relaxed));
+}
+
+/// Returns the time since which large packets have been sent repeatedly without any being acknowledged.
+///
+/// If this persists while small packets arrive, the path is an MTU black hole (RFC 8899, section 4.3).
+pub(crate) fn retransmitting_since(connection: &Connection) -> Option<Instant> {
+    controller(connection)?.large_packets.failing_since
+}
+
+fn controller(connection: &Connection) -> Option<Box<BdpController>> {
+    connection.congestion_state().into_any().downcast().ok()
+}
+
+/// The large packets that have been sent since one of their size was acknowledged.
+#[derive(Clone, Copy, Debug, Default)]
+struct LargePackets {
+    /// Size from which a packet is comparable to the first of them, in bytes.
+    bytes_min: u64,
+    unacknowledged: u32,
+    /// Time at which their number reached [`UNACKNOWLEDGED_MAX`].
+    failing_since: Option<Instant>,
+}
+
+impl LargePackets {
+    fn sent(&mut self, now: Instant, bytes: u64) {
+        if self.unacknowledged == 0 {
+            self.bytes_min = bytes.min(BASE_PACKET_BYTES).saturating_sub(SIZE_TOLERANCE_BYTES).max(SMALL_PACKET_BYTES);
+        }
+        self.unacknowledged = self.unacknowledged.saturating_add(u32::from(bytes >= self.bytes_min));
+        if self.unacknowledged >= UNACKNOWLEDGED_MAX {
+            self.failing_since.get_or_insert(now);
+        }
+    }
+
+    fn acknowledged(&mut self, bytes: u64) {
+        if bytes >= self.bytes_min {
+            *self = LargePackets::default();
+        }
+    }
+}
+
+/// The phase of a connection. Shared with clones of its controller, because quinn gives access only to a clone.
+#[derive(Debug, Default)]
+struct Phase {
+    is_established: AtomicBool,
+    is_closing: AtomicBool,
 }
 
 /// Congestion control state of one path.
@@ -78,8 +138,8 @@ struct BdpController {
     min_rtt: Option<MinRtt>,
     /// Time of the last round that was not application-limited.
     saturated_at: Instant,
-    /// Shared with clones, so that `close` can set it through the clone that quinn returns.
-    is_closing: Arc<AtomicBool>,
+    large_packets: LargePackets,
+    phase: Arc<Phase>,
 }
 
 /// A measurement round. It ends when a packet sent after its start is acknowledged, which takes at least one RTT.
@@ -118,7 +178,8 @@ impl BdpController {
             headroom_scale: 1.0,
             min_rtt: None,
             saturated_at: now,
-            is_closing: Arc::default(),
+            large_packets: LargePackets::default(),
+            phase: Arc::default(),
         }
     }
 
@@ -127,6 +188,7 @@ impl BdpController {
     }
 
     fn acknowledged(&mut self, now: Instant, sent: Instant, bytes: u64) {
+        self.large_packets.acknowledged(bytes);
         self.round.delivered += bytes;
         self.round.is_over |= sent >= self.round.since;
         self.update_min_rtt(now, now.saturating_duration_since(sent));
@@ -203,6 +265,12 @@ impl BdpController {
 }
 
 impl Controller for BdpController {
+    fn on_sent(&mut self, now: Instant, bytes: u64, _: u64) {
+        if self.phase.is_established.load(Ordering::Relaxed) {
+            self.large_packets.sent(now, bytes);
+        }
+    }
+
     fn on_ack(&mut self, now: Instant, sent: Instant, bytes: u64, _: bool, _: &RttEstimator) {
         self.acknowledged(now, sent, bytes);
     }
@@ -214,9 +282,12 @@ impl Controller for BdpController {
     fn on_congestion_event(&mut self, now: Instant, _: Instant, is_persistent_congestion: bool, lost_bytes: u64) {
         if is_persistent_congestion {
             // Persistent congestion suggests that the path has changed, so start again.
-            let is_closing = self.is_closing.clone();
-            *self =
-                BdpController { is_closing, ..BdpController::new(now, u16::try_from(self.mtu).unwrap_or(u16::MAX)) };
+            let (phase, large_packets) = (self.phase.clone(), self.large_packets);
+            *self = BdpController {
+                phase,
+                large_packets,
+                ..BdpController::new(now, u16::try_from(self.mtu).unwrap_or(u16::MAX))
+            };
         }
         self.round.lost += lost_bytes;
     }
@@ -227,7 +298,7 @@ impl Controller for BdpController {
 
     fn window(&self) -> u64 {
         // quinn sends a packet only if the bytes in flight stay strictly below the window.
-        if self.is_closing.load(Ordering::Relaxed) { u64::MAX } else { self.window() + 1 }
+        if self.phase.is_closing.load(Ordering::Relaxed) { u64::MAX } else { self.window() + 1 }
     }
 
     fn clone_box(&self) -> Box<dyn Controller> {

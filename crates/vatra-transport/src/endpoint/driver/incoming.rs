@@ -1,0 +1,88 @@
+//! Acceptance of incoming connections, subject to the limits on handshakes.
+
+use std::io;
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+
+use tokio::net::{TcpListener, TcpStream};
+
+use super::Driver;
+use crate::config::ServerConfigSource;
+use crate::counters::increment;
+
+/// Pause after a failure to accept a connection, which usually means that the process has no file descriptors left.
+const ACCEPT_RETRY: Duration = Duration::from_millis(100);
+
+/// The listening sockets of the fallback transport.
+pub(crate) struct TcpListeners {
+    /// Accepts libp2p and unencrypted WebSocket connections on the mesh port.
+    pub(crate) plain: Option<TcpListener>,
+    /// Accepts WebSocket connections over TLS.
+    pub(crate) tls: Option<(TcpListener, ServerConfigSource)>,
+}
+
+/// An accepted TCP connection whose handshakes have not started.
+pub(super) struct IncomingTcp {
+    stream: TcpStream,
+    remote: SocketAddr,
+    tls: Option<ServerConfigSource>,
+}
+
+impl TcpListeners {
+    /// Waits for the next connection on any listener. This method is cancel safe.
+    pub(super) async fn accept(&self) -> IncomingTcp {
+        let (tls_listener, tls) = self.tls.as_ref().map(|(listener, tls)| (listener, tls)).unzip();
+        loop {
+            let (accepted, tls) = tokio::select! {
+                accepted = accept(self.plain.as_ref()) => (accepted, None),
+                accepted = accept(tls_listener) => (accepted, tls.cloned()),
+            };
+            match accepted {
+                Ok((stream, remote)) => return IncomingTcp { stream, remote, tls },
+                Err(error) => tracing::debug!(%error, "failed to accept TCP connection"),
+            }
+            tokio::time::sleep(ACCEPT_RETRY).await;
+        }
+    }
+}
+
+async fn accept(listener: Option<&TcpListener>) -> io::Result<(TcpStream, SocketAddr)> {
+    match listener {
+        Some(listener) => listener.accept().await,
+        None => std::future::pending().await,
+    }
+}
+
+impl Driver {
+    /// Handles an incoming QUIC connection.
+    ///
+    /// From half of the total limit, or at the limit of its source, the peer must first validate its address with a QUIC
+    /// Retry. At the total limit the connection is ignored, so that the peer retransmits.
+    pub(super) fn on_incoming_quic(&mut self, incoming: quinn::Incoming) {
+        let (handshakes, pending_max) = (&mut self.quic_handshakes, self.limits.pending_incoming_max as usize);
+        let source = handshakes.source(incoming.remote_address(), incoming.remote_address_validated());
+        let (is_allowed, pending) = (handshakes.allows(Instant::now(), source), handshakes.pending());
+        if pending < pending_max && (!is_allowed || pending * 2 >= pending_max) && incoming.may_retry() {
+            // `retry` fails only if `may_retry` is false.
+            drop(incoming.retry());
+        } else if pending < pending_max && is_allowed {
+            return handshakes.start(source, self.network.listener.clone().accept(incoming));
+        } else {
+            incoming.ignore();
+        }
+        increment(&self.shared.totals.packets_rejected);
+    }
+
+    /// Handles an incoming TCP connection. At the total limit, it displaces another handshake.
+    pub(super) fn on_incoming_tcp(&mut self, IncomingTcp { stream, remote, tls }: IncomingTcp) {
+        let (handshakes, Some(upgrader)) = (&mut self.tcp_handshakes, self.network.upgrader.clone()) else { return };
+        let source = handshakes.source(remote, true);
+        if !handshakes.allows(Instant::now(), source) {
+            return increment(&self.shared.totals.handshakes_rejected);
+        }
+        if handshakes.pending() >= self.limits.pending_incoming_max as usize {
+            handshakes.evict();
+        }
+        handshakes.start(source, async move { upgrader.accept(stream, tls).await });
+    }
+}

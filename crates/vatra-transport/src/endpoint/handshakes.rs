@@ -1,0 +1,175 @@
+//! Limits on the incoming handshakes of one transport, in total and per source address.
+
+use std::collections::HashMap;
+use std::io;
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tokio::task::{AbortHandle, JoinSet};
+use tokio::time::timeout;
+
+use crate::connection::Authenticated;
+use crate::counters::{Counters, increment};
+
+/// Timeout of an incoming handshake. The dialling node knows the round-trip time, and gives up earlier on a fast path.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Maximum number of concurrent handshakes from one source, and of handshakes that it may start per second.
+const PENDING_PER_SOURCE_MAX: usize = 8;
+const STARTS_PER_SECOND_MAX: usize = 16;
+/// Factor by which a reverse proxy may exceed these limits, because all of its clients share its address.
+const REVERSE_PROXY_FACTOR: usize = 16;
+
+/// Maximum number of sources that may start a handshake within one second.
+const SOURCES_MAX: usize = 1_024;
+
+/// The sender of a handshake, for the purpose of limits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Source {
+    /// The IPv4 address, or the /64 prefix of the IPv6 address.
+    network: IpAddr,
+    /// Whether the sender has proven that it receives packets at this address. Spoofed packets are limited separately, so
+    /// that they cannot lock out the address's owner.
+    is_validated: bool,
+    is_reverse_proxy: bool,
+}
+
+/// Handshakes in progress.
+pub(super) struct Handshakes {
+    tasks: JoinSet<Option<Authenticated>>,
+    /// The source and task of each handshake, oldest first.
+    pending: Vec<(Source, AbortHandle)>,
+    /// Number of handshakes that each source has started since `second_started`.
+    starts: HashMap<Source, usize>,
+    second_started: Instant,
+    reverse_proxies: Vec<IpAddr>,
+    totals: Arc<Counters>,
+}
+
+impl Handshakes {
+    pub(super) fn new(reverse_proxies: Vec<IpAddr>, totals: Arc<Counters>) -> Handshakes {
+        let (tasks, pending, starts) = Default::default();
+        Handshakes { tasks, pending, starts, second_started: Instant::now(), reverse_proxies, totals }
+    }
+
+    /// Returns the source that `remote` belongs to. A loopback address counts as a reverse proxy.
+    pub(super) fn source(&self, remote: SocketAddr, is_validated: bool) -> Source {
+        let ip = remote.ip().to_canonical();
+        let is_reverse_proxy = ip.is_loopback() || self.reverse_proxies.contains(&ip);
+        let network = match ip {
+            IpAddr::V6(ip) if !is_reverse_proxy => Ipv6Addr::from_bits(ip.to_bits() >> 64 << 64).into(),
+            _ => ip,
+        };
+        Source { network, is_validated, is_reverse_proxy }
+    }
+
+    /// Returns the number of handshakes in progress.
+    pub(super) fn pending(&mut self) -> usize {
+        self.pending.retain(|(_, task)| !task.is_finished());
+        self.pending.len()
+    }
+
+    /// Returns whether `source` is within its own limits.
+    pub(super) fn allows(&mut self, now: Instant, source: Source) -> bool {
+        if now >= self.second_started + Duration::from_secs(1) {
+            self.second_started = now;
+            self.starts.clear();
+        }
+        self.pending();
+        let factor = if source.is_reverse_proxy { REVERSE_PROXY_FACTOR } else { 1 };
+        let is_within_rate = match self.starts.get(&source) {
+            Some(starts) => *starts < STARTS_PER_SECOND_MAX * factor,
+            None => self.starts.len() < SOURCES_MAX,
+        };
+        is_within_rate && self.count(source) < PENDING_PER_SOURCE_MAX * factor
+    }
+
+    fn count(&self, source: Source) -> usize {
+        self.pending.iter().filter(|(other, _)| *other == source).count()
+    }
+
+    /// Aborts the oldest handshake of the source that has the most, so that idle connections cannot lock peers out.
+    pub(super) fn evict(&mut self) {
+        let oldest_first = self.pending.iter().enumerate();
+        if let Some((index, _)) = oldest_first.min_by_key(|(_, (source, _))| std::cmp::Reverse(self.count(*source))) {
+            self.pending.remove(index).1.abort();
+            increment(&self.totals.handshakes_rejected);
+        }
+    }
+
+    pub(super) fn start(
+        &mut self,
+        source: Source,
+        handshake: impl Future<Output = io::Result<Authenticated>> + Send + 'static,
+    ) {
+        *self.starts.entry(source).or_default() += 1;
+        let totals = self.totals.clone();
+        let task = self.tasks.spawn(async move {
+            let result = timeout(HANDSHAKE_TIMEOUT, handshake).await.unwrap_or_else(|elapsed| Err(elapsed.into()));
+            let log = |error: &io::Error| {
+                increment(&totals.handshakes_rejected);
+                tracing::debug!(source = %source.network, %error, "incoming handshake failed");
+            };
+            result.inspect_err(log).ok()
+        });
+        self.pending.push((source, task));
+    }
+
+    /// Waits for the next successful handshake. Returns `None` if none is in progress. This method is cancel safe.
+    pub(super) async fn next(&mut self) -> Option<Authenticated> {
+        loop {
+            if let Ok(Some(peer)) = self.tasks.join_next().await? {
+                return Some(peer);
+            }
+        }
+    }
+
+    pub(super) fn abort_all(&mut self) {
+        self.tasks.abort_all();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn source(handshakes: &Handshakes, address: &str) -> Source {
+        handshakes.source(address.parse().expect("valid address"), true)
+    }
+
+    /// Starts handshakes that never complete until `source` reaches a limit, and returns their number.
+    fn fill(handshakes: &mut Handshakes, now: Instant, source: Source) -> usize {
+        let mut started = 0;
+        while handshakes.allows(now, source) {
+            handshakes.start(source, std::future::pending());
+            started += 1;
+        }
+        started
+    }
+
+    #[tokio::test]
+    async fn limits_apply_per_address_or_prefix_and_allow_for_reverse_proxy() {
+        let mut handshakes = Handshakes::new(vec![[192, 0, 2, 9].into()], Arc::default());
+        let addresses = ["192.0.2.1:1", "[::ffff:192.0.2.1]:2", "[2001:db8::1]:1", "[2001:db8::2]:1", "192.0.2.9:1"];
+        let (now, sources) = (Instant::now(), addresses.map(|address| source(&handshakes, address)));
+        assert_eq!(sources.map(|source| fill(&mut handshakes, now, source)), [8, 0, 8, 0, 128]);
+    }
+
+    #[tokio::test]
+    async fn eviction_takes_from_busiest_source_and_rate_limits_its_retries() {
+        let (mut handshakes, now) = (Handshakes::new(Vec::new(), Arc::default()), Instant::now());
+        let (peer, flood) = (source(&handshakes, "192.0.2.1:1"), source(&handshakes, "192.0.2.2:1"));
+        handshakes.start(peer, std::future::pending());
+        let mut started = 0;
+        for _ in 0..20 {
+            started += fill(&mut handshakes, now, flood);
+            handshakes.evict();
+            if handshakes.count(flood) == 1 {
+                break;
+            }
+        }
+        assert_eq!((started, handshakes.count(peer)), (STARTS_PER_SECOND_MAX, 1));
+        assert!(handshakes.allows(now + Duration::from_secs(2), flood));
+    }
+}
