@@ -35,7 +35,7 @@ cat > "$work/image/config.json" <<JSON
     "User": "65532",
     "WorkingDir": "/var/lib/vatra",
     "Volumes": {"/var/lib/vatra": {}},
-    "ExposedPorts": {"4100/udp": {}, "4443/tcp": {}},
+    "ExposedPorts": {"4100/udp": {}, "4100/tcp": {}, "4443/tcp": {}},
     "Env": ["PATH=/usr/bin"],
     "Entrypoint": ["vatra"],
     "Cmd": ["node", "run", "--dir", "node"],

@@ -29,8 +29,8 @@ tests:
       - {series: 'vatra_forks_total{job="vatra", instance="kyiv-1"}', values: '2x60'}
     promql_expr_test:
       - {expr: 'count_over_time(ALERTS{alertstate="firing"}[1h])', eval_time: 1h, exp_samples: []}
-      # Guard against a vacuous test: eight rules were pending.
-      - {expr: 'count(count by (alertname) (count_over_time(ALERTS[1h])))', eval_time: 1h, exp_samples: [{labels: '{}', value: 8}]}
+      # Guard against a vacuous test: nine rules were pending.
+      - {expr: 'count(count by (alertname) (count_over_time(ALERTS[1h])))', eval_time: 1h, exp_samples: [{labels: '{}', value: 9}]}
 
   - name: a down node and a restarting node fire critical alerts
     interval: 1m
@@ -113,6 +113,19 @@ tests:
             exp_annotations:
               summary: "kyiv-1 has been missing alerts from PL for 21m 0s"
               description: "Run `vatra status --dir DIR` to see which links are up and when catch-up is expected to finish."
+
+  - name: a node that reaches no other member fires one critical alert
+    interval: 1m
+    input_series:
+      - {series: 'up{job="vatra", instance="pl-1"}', values: '1x25'}
+      - {series: 'vatra_member_reachable{job="vatra", instance="pl-1", member="LT"}', values: '0x25'}
+      - {series: 'vatra_member_reachable{job="vatra", instance="pl-1", member="UA"}', values: '0x25'}
+      - {series: 'vatra_finding{job="vatra", instance="pl-1", code="member-unreachable", severity="warning"}', values: '2x25'}
+      - {series: 'vatra_finding{job="vatra", instance="pl-1", code="isolated", severity="critical"}', values: '1x25'}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 6m
+        exp_samples: [{labels: '{alertname="VatraIsolated", severity="critical", instance="pl-1"}', value: 1}]
 
   - name: forks and rejections fire immediately, and overload fires only when sustained
     interval: 1m

@@ -29,7 +29,7 @@ groups:
           description: "Check the last ERROR in its log: `journalctl -u vatra@NAME -p err`."
 
       - alert: VatraCritical
-        expr: vatra_finding{severity="critical", code!~"store-read-only|disk-low|api-certificate.*"} > 0
+        expr: vatra_finding{severity="critical", code!~"store-read-only|disk-low|api-certificate.*|isolated"} > 0
         for: 1m
         annotations:
           summary: "{{ $labels.instance }} is not accepting, storing or replicating alerts, or soon will not be: {{ $labels.code }}"
@@ -59,6 +59,14 @@ groups:
           summary: "{{ if eq $labels.code \"clock\" }}The clock of {{ $labels.instance }} is wrong{{ else }}The clocks of {{ $labels.instance }} and of another node differ{{ end }} by more than 5 minutes"
           description: "Check that NTP is running: `timedatectl`. Alerts are still accepted, but their timestamps are wrong."
 
+      # Every other member is unreachable, and no drill is the cause.
+      - alert: VatraIsolated
+        expr: count by (job, instance) (vatra_member_reachable) == on (job, instance) vatra_finding{code="member-unreachable"}
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} cannot reach any other member: its alerts stay local, and it receives none"
+          description: "Pass on urgent alerts by telephone. Run `vatra doctor --dir DIR` on its host to see why each connection fails."
       # The finding signals that action is needed, and is absent during a drill. The other metric identifies the member.
       - alert: VatraMemberUnreachable
         expr: vatra_member_reachable == 0 and on (job, instance) vatra_finding{code="member-unreachable"}
