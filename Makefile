@@ -22,7 +22,8 @@ DENY_VERSION := 0.20.2
 MDBOOK_VERSION := 0.5.2
 # Build dependencies. The optional packages are needed only by tests and benchmarks that create networks or run clients.
 PACKAGES := gcc libc6-dev make pkg-config
-PACKAGES_OPTIONAL := iproute2 nftables chromium chromium-driver openssl rsyslog rsyslog-gnutls libnbd-bin libfaketime e2fsprogs fuse3
+PACKAGES_OPTIONAL := iproute2 nftables chromium chromium-driver openssl rsyslog rsyslog-gnutls libnbd-bin libfaketime e2fsprogs fuse3 \
+  tinyproxy-bin nginx
 RUST_MIN := 1.90
 
 export PATH := $(TOOLS)/bin:$(PATH)
@@ -74,6 +75,10 @@ setup: ## Install missing build dependencies (Debian packages), or list what to 
 	    if [ "$${#optional[@]}" -gt 0 ]; then \
 	      "$${root[@]}" env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "$${optional[@]}" >/dev/null \
 	        || echo "setup: continuing without $${optional[*]}; tests that need these packages will report them as missing" >&2; \
+	      if [[ " $${optional[*]} " == *" nginx "* ]]; then \
+	        echo "setup: disabling the nginx service, because the tests start their own"; \
+	        "$${root[@]}" systemctl disable --now nginx >/dev/null 2>&1 || true; \
+	      fi; \
 	    fi; \
 	    if [ "$${#missing[@]}" -gt 0 ]; then \
 	      "$${root[@]}" env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "$${missing[@]}" >/dev/null; \

@@ -6,10 +6,12 @@
 pub mod binary;
 pub mod cli;
 pub mod client;
+pub mod hosts;
 pub mod node;
 pub mod ports;
 pub mod receiver;
 pub mod stream;
+pub(crate) mod system;
 pub mod usage;
 pub mod wan;
 pub mod wire;
@@ -178,19 +180,20 @@ impl Lab {
         Ok(index)
     }
 
-    /// Routes the traffic between two nodes through a WAN emulator, in which they have the indices 0 and 1.
+    /// Routes the traffic between two nodes through a WAN emulator, in which they have the indices 0 and 1. It
+    /// carries only QUIC.
     ///
     /// The nodes must not be running yet.
     pub fn emulate_link(&self, first: usize, second: usize) -> anyhow::Result<Wan> {
         let (here, there) = (self.node(first), self.node(second));
         let anywhere = SocketAddr::new(here.mesh().ip(), 0);
-        let wan = Wan::start(&[(anywhere, here.mesh()), (anywhere, there.mesh())], &[(0, 1), (1, 0)], 1)?;
+        let wan = Wan::relay(&[(anywhere, here.mesh()), (anywhere, there.mesh())], &[(0, 1), (1, 0)], 1)?;
         here.replace_peer_address(there.mesh(), wan.address(1)?)?;
         there.replace_peer_address(here.mesh(), wan.address(0)?)?;
         Ok(wan)
     }
 
-    /// Returns the mesh address (UDP) and the API address (TCP) of node `index`.
+    /// Returns the mesh address and the API address of node `index`.
     pub fn addresses(&self, index: usize) -> (SocketAddr, SocketAddr) {
         (self.ports.mesh(index), self.ports.api(index))
     }

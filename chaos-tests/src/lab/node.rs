@@ -30,6 +30,7 @@ pub struct Node {
     log: PathBuf,
     detached: bool,
     environment: Vec<(String, String)>,
+    launcher: Vec<String>,
     process: Option<Child>,
 }
 
@@ -55,6 +56,7 @@ impl Node {
             log,
             detached,
             environment: Vec::new(),
+            launcher: Vec::new(),
             process: None,
         })
     }
@@ -62,6 +64,11 @@ impl Node {
     /// Sets an environment variable for all later starts of the process.
     pub fn set_environment(&mut self, name: &str, value: &str) {
         self.environment.push((name.to_owned(), value.to_owned()));
+    }
+
+    /// Sets the program and arguments that precede the `vatra` binary at all later starts.
+    pub(super) fn set_launcher(&mut self, words: &[&str]) {
+        self.launcher = words.iter().map(|&word| word.to_owned()).collect();
     }
 
     /// Returns the node's name, for example `ua-1`.
@@ -79,7 +86,7 @@ impl Node {
         &self.dir
     }
 
-    /// Returns the mesh address (UDP).
+    /// Returns the mesh address.
     pub fn mesh(&self) -> SocketAddr {
         self.mesh
     }
@@ -142,7 +149,12 @@ impl Node {
     }
 
     pub(super) fn start(&mut self, binary: &Path) -> anyhow::Result<()> {
-        self.start_with(Command::new(binary))
+        let Some((program, arguments)) = self.launcher.split_first() else {
+            return self.start_with(Command::new(binary));
+        };
+        let mut command = Command::new(program);
+        command.args(arguments).arg(binary);
+        self.start_with(command)
     }
 
     /// Starts the node with `command`, which must end with the `vatra` binary. The `node run` arguments are appended.

@@ -43,7 +43,7 @@ impl PortBlock {
         self.base
     }
 
-    /// Returns the mesh address (UDP) of node `index`.
+    /// Returns the mesh address (UDP and TCP) of node `index`.
     pub fn mesh(&self, index: usize) -> SocketAddr {
         self.address(2 * index)
     }
@@ -63,7 +63,7 @@ fn all_free(base: u16, nodes: usize) -> bool {
     let nodes = u16::try_from(nodes).unwrap_or(u16::MAX);
     (0..nodes).all(|index| {
         UdpSocket::bind((Ipv4Addr::LOCALHOST, base + 2 * index)).is_ok()
-            && TcpListener::bind((Ipv4Addr::LOCALHOST, base + 2 * index + 1)).is_ok()
+            && [0, 1].iter().all(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, base + 2 * index + port)).is_ok())
     })
 }
 

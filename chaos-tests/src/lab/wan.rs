@@ -1,20 +1,22 @@
-//! A user-space WAN emulator for UDP.
+//! A user-space WAN emulator.
 //!
-//! The emulator relays datagrams between nodes and applies partitions, delay, loss, duplication, reordering, corruption
-//! and rate limits. Each direction has its own settings and seeded random generator.
+//! The emulator forwards packets between nodes and applies partitions, delay, loss, duplication, reordering, corruption,
+//! rate limits and protocol filters. Each direction has its own settings and seeded random generator. Packets are dropped
+//! silently, without an error at either end, as on a severed cable.
 //!
-//! Each node has a public address on which the emulator listens, as with NAT, so no privileges or kernel features are
-//! required. Datagrams are dropped silently, without an error at either end, as on a severed cable.
+//! It works either as a UDP relay, which needs no privileges, or as an IP router on a TUN device, which also carries TCP.
 
 use std::collections::BTreeMap;
-use std::net::{SocketAddr, UdpSocket};
+use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::sync::{Arc, Condvar, Mutex, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
+use tappers::{Interface, Tun};
 
 use super::lock;
-use crate::scenario::format::line::{LineChange, Rate};
+use super::system::{command, execute};
+use crate::scenario::format::line::{Block, LineChange, Rate};
 use crate::scenario::format::quantity::Share;
 use crate::scenario::network::{Direction, Network};
 use crate::sim::rng::SimRng;
@@ -23,6 +25,11 @@ use crate::sim::rng::SimRng;
 const SHUTDOWN_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Size of the IPv4 and UDP headers, which count towards the rate limit.
 const HEADER_BYTES: u64 = 28;
+/// IP protocol numbers.
+const TCP: u8 = 6;
+const UDP: u8 = 17;
+/// The routing table that leads to the emulator, for use in routing rules.
+pub const ROUTING_TABLE: u8 = 7;
 /// Default queue size of a rate-limited path, in bytes.
 const QUEUE_BYTES: u64 = 128 * 1024;
 /// Maximum number of datagrams in flight on all paths. Further datagrams count as queue drops.
@@ -32,11 +39,18 @@ const IN_FLIGHT_MAX: usize = 200_000;
 pub struct Wan(Arc<Shared>);
 
 struct Shared {
-    /// The socket bound to each node's public address, and the node's real address.
-    ends: Vec<(UdpSocket, SocketAddr)>,
+    medium: Medium,
     began: Instant,
     state: Mutex<State>,
     earlier_arrival: Condvar,
+}
+
+/// How packets reach the emulator.
+enum Medium {
+    /// The socket bound to each node's public address, and the node's real address.
+    Relay(Vec<(UdpSocket, SocketAddr)>),
+    /// A TUN device, and the address of each node.
+    Router(Tun, Vec<Ipv4Addr>),
 }
 
 #[derive(Default)]
@@ -74,10 +88,14 @@ impl PathState {
         self.count(name, is_hit)
     }
 
-    /// Applies the path's impairments to a datagram and returns its arrival times: none if dropped, two if duplicated.
-    fn transmit(&mut self, now: u64, bytes: &mut [u8]) -> Vec<u64> {
+    /// Applies the path's impairments to a packet and returns its arrival times: none if dropped, two if duplicated.
+    ///
+    /// `bytes` is what follows the first [`HEADER_BYTES`] of the packet.
+    fn transmit(&mut self, now: u64, protocol: u8, bytes: &mut [u8]) -> Vec<u64> {
         let (shape, size) = (self.shape, bytes.len() as u64);
+        let is_blocked = matches!((shape.block, protocol), (Some(Block::Udp), UDP) | (Some(Block::Tcp), TCP));
         if self.count("dropped_by_cut", self.is_cut)
+            || self.count("dropped_by_filter", is_blocked)
             || self.count("black_holes", shape.mtu.is_some_and(|mtu| size > mtu.0))
         {
             return Vec::new();
@@ -99,7 +117,7 @@ impl PathState {
         {
             return Vec::new();
         }
-        // The kernel computes a valid UDP checksum on resending, so QUIC has to detect the corruption.
+        // No UDP checksum reveals the corruption, so QUIC has to detect it.
         if size > 0 && self.hits("corrupt_packets", shape.corrupt) {
             bytes[self.rng.below(size) as usize] ^= 1 << self.rng.below(8);
         }
@@ -112,32 +130,53 @@ impl PathState {
 }
 
 impl Wan {
-    /// Starts an emulator with an unimpaired path for each of `directions`. Other directions carry no traffic.
+    /// Starts a UDP relay with an unimpaired path for each of `directions`. Other directions carry no traffic.
     ///
     /// Each element of `nodes` is a node's public address, whose port may be 0, and the real address that it sends
     /// from.
-    pub fn start(nodes: &[(SocketAddr, SocketAddr)], directions: &[Direction], seed: u64) -> anyhow::Result<Wan> {
+    pub fn relay(nodes: &[(SocketAddr, SocketAddr)], directions: &[Direction], seed: u64) -> anyhow::Result<Wan> {
         let mut ends = Vec::new();
         for (public, own) in nodes {
             let socket = UdpSocket::bind(public).with_context(|| format!("failed to bind {public}"))?;
             socket.set_read_timeout(Some(SHUTDOWN_POLL_INTERVAL))?;
             ends.push((socket, *own));
         }
+        Ok(Wan::start(Medium::Relay(ends), nodes.len(), directions, seed))
+    }
+
+    /// Starts an IPv4 router between the addresses `nodes`, with an unimpaired path for each of `directions`.
+    ///
+    /// It creates a TUN device in this process's network namespace, which must be private. The caller adds routing rules
+    /// that send the nodes' packets to [`ROUTING_TABLE`]. One thread stays blocked until the process exits.
+    pub fn router(nodes: Vec<Ipv4Addr>, directions: &[Direction], seed: u64) -> anyhow::Result<Wan> {
+        let device = Tun::new_named(Interface::new("wan")?).context("failed to create a TUN device")?;
+        let setup = format!(
+            "for name in all wan; do echo 0 > /proc/sys/net/ipv4/conf/$name/rp_filter; done
+             echo 1 > /proc/sys/net/ipv4/ip_forward
+             ip link set wan txqueuelen 10000 up
+             ip route add default dev wan table {ROUTING_TABLE}"
+        );
+        execute(command("sh -ec").arg(setup))?;
+        Ok(Wan::start(Medium::Router(device, nodes), 1, directions, seed))
+    }
+
+    fn start(medium: Medium, receivers: usize, directions: &[Direction], seed: u64) -> Wan {
         let lines =
             directions.iter().map(|way| (*way, PathState::new(SimRng::new(seed, &format!("line {way:?}"))))).collect();
         let state = Mutex::new(State { paths: lines, ..State::default() });
-        let shared = Arc::new(Shared { ends, began: Instant::now(), state, earlier_arrival: Condvar::new() });
-        for to in 0..nodes.len() {
+        let shared = Arc::new(Shared { medium, began: Instant::now(), state, earlier_arrival: Condvar::new() });
+        for to in 0..receivers {
             let mut buffer = vec![0; 65_536];
             repeat(Arc::downgrade(&shared), move |shared| shared.receive(to, &mut buffer));
         }
         repeat(Arc::downgrade(&shared), Shared::deliver);
-        Ok(Wan(shared))
+        Wan(shared)
     }
 
-    /// Returns the public address at which other nodes reach `node`.
+    /// Returns the public address at which other nodes reach `node` through a relay.
     pub fn address(&self, node: usize) -> anyhow::Result<SocketAddr> {
-        Ok(self.0.ends[node].0.local_addr()?)
+        let Medium::Relay(ends) = &self.0.medium else { anyhow::bail!("a router has no addresses of its own") };
+        Ok(ends[node].0.local_addr()?)
     }
 
     /// Cuts or heals all paths.
@@ -190,15 +229,36 @@ impl Shared {
         self.began.elapsed().as_micros() as u64
     }
 
-    fn receive(&self, to: usize, buffer: &mut [u8]) {
-        let Ok((length, source)) = self.ends[to].0.recv_from(buffer) else { return };
-        let Some(from) = self.ends.iter().position(|(_, own)| *own == source) else { return };
+    /// Receives one packet. Returns its direction, its protocol, its length and the length of the headers in `buffer`.
+    fn read(&self, socket: usize, buffer: &mut [u8]) -> Option<(Direction, u8, usize, usize)> {
+        match &self.medium {
+            Medium::Relay(ends) => {
+                let (length, source) = ends[socket].0.recv_from(buffer).ok()?;
+                Some(((ends.iter().position(|(_, own)| *own == source)?, socket), UDP, length, 0))
+            }
+            Medium::Router(device, nodes) => {
+                // Accept only IPv4 without options (RFC 791, section 3.1).
+                let length =
+                    device.recv(buffer).ok().filter(|length| *length as u64 >= HEADER_BYTES && buffer[0] == 0x45)?;
+                let node_at = |offset: usize| nodes.iter().position(|node| node.octets() == buffer[offset..offset + 4]);
+                let (direction, protocol) = ((node_at(12)?, node_at(16)?), buffer[9]);
+                if protocol == UDP {
+                    // A checksum of zero means that there is none.
+                    buffer[26..28].fill(0);
+                }
+                Some((direction, protocol, length, HEADER_BYTES as usize))
+            }
+        }
+    }
+
+    fn receive(&self, socket: usize, buffer: &mut [u8]) {
+        let Some(((from, to), protocol, length, headers)) = self.read(socket, buffer) else { return };
         let State { paths: lines, in_flight: flying, sent } = &mut *lock(&self.state);
         let Some(line) = lines.get_mut(&(from, to)) else { return };
         if line.count("dropped_by_queue", flying.len() >= IN_FLIGHT_MAX) {
             return;
         }
-        for arrival in line.transmit(self.now(), &mut buffer[..length]) {
+        for arrival in line.transmit(self.now(), protocol, &mut buffer[headers..length]) {
             if flying.first_key_value().is_none_or(|((next, _), _)| arrival < *next) {
                 self.earlier_arrival.notify_one();
             }
@@ -218,7 +278,10 @@ impl Shared {
         let Some((_, ((from, to), bytes))) = state.in_flight.pop_first() else { return };
         drop(state);
         // A send error is equivalent to the destination being down.
-        let _ = self.ends[from].0.send_to(&bytes, self.ends[to].1);
+        let _ = match &self.medium {
+            Medium::Relay(ends) => ends[from].0.send_to(&bytes, ends[to].1),
+            Medium::Router(device, _) => device.send(&bytes),
+        };
     }
 }
 
@@ -236,7 +299,7 @@ mod tests {
         let (mut arrivals, mut changed) = (Vec::new(), 0);
         for number in 0..10_000 {
             let mut bytes = [0; 972];
-            arrivals.extend(line.transmit(number * 1_000, &mut bytes));
+            arrivals.extend(line.transmit(number * 1_000, UDP, &mut bytes));
             changed += usize::from(bytes != [0; 972]);
         }
         (arrivals, changed)
@@ -251,6 +314,8 @@ mod tests {
             ("burst = '5%'\nburst_end = '20%'", 8_800),
             ("rate = '4mbit'\nqueue = '10kB'", 5_010),
             ("mtu = '971B'", 0),
+            ("block = 'udp'", 0),
+            ("block = 'tcp'", 10_000),
         ];
         for (keys, count) in arriving {
             assert!(send(keys).0.len().abs_diff(count) <= count / 40, "{keys}: {}", send(keys).0.len());

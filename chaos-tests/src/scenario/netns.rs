@@ -14,7 +14,6 @@ mod machine;
 mod run;
 mod steps;
 mod support;
-mod system;
 
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader};
@@ -31,6 +30,7 @@ pub use self::checker::{CHECKED, check_history};
 pub use self::director::run_inner;
 pub use self::support::{Injector, check};
 use super::batch::RunRequest;
+use crate::lab::system;
 
 /// Arguments of the inner process of a run.
 #[derive(Debug, clap::Args)]

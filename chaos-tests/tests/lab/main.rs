@@ -28,6 +28,7 @@ mod lineage;
 mod many_audiences;
 mod markings;
 mod meshes;
+mod network;
 mod origin_quarantine;
 mod outputs;
 mod partitions;

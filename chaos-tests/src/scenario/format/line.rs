@@ -36,8 +36,22 @@ pub struct LineChange {
     pub queue: Option<Bytes>,
     /// Maximum packet size.
     pub mtu: Option<Bytes>,
+    /// Protocol that a firewall drops.
+    pub block: Option<Block>,
     /// Cost class of the link.
     pub cost: Option<LineCost>,
+}
+
+/// The protocol that a firewall on a link drops.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Block {
+    /// Both protocols pass.
+    None,
+    /// UDP is dropped, so links must fall back to TCP.
+    Udp,
+    /// TCP is dropped.
+    Tcp,
 }
 
 /// The bandwidth of a link.
@@ -160,6 +174,7 @@ impl LineChange {
             rate: self.rate.or(other.rate),
             queue: self.queue.or(other.queue),
             mtu: self.mtu.or(other.mtu),
+            block: self.block.or(other.block),
             cost: self.cost.or(other.cost),
         }
     }
@@ -170,8 +185,8 @@ impl LineChange {
         let bits = self.rate.and_then(|rate| if let Rate::Limited(rate) = rate { Some(rate.0) } else { None });
         if is_below(self.burst_end.map(|end| end.0), 1) {
             Some(("burst_end", "a burst that never ends blocks the link; use a \"cut\" step instead"))
-        } else if is_below(self.mtu.map(|mtu| mtu.0), 1_200) {
-            Some(("mtu", "QUIC requires packets of at least 1200B"))
+        } else if is_below(self.mtu.map(|mtu| mtu.0), 548) {
+            Some(("mtu", "IPv4 requires a UDP payload of at least 548B"))
         } else if is_below(bits, 1_000) {
             Some(("rate", "the rate must be at least 1kbit; use a \"cut\" step to block the link"))
         } else {

@@ -133,7 +133,7 @@ fn errors_name_location_cause_and_alternatives() {
             "link.default.profile: unknown variant `satelite`",
             "did you mean \"satellite\"?",
         ),
-        ("[link.default]\nmtu = \"100B\"", "QUIC requires packets of at least 1200B", ""),
+        ("[link.default]\nmtu = \"100B\"", "IPv4 requires a UDP payload of at least 548B", ""),
         ("[link.default]\nburst_end = \"0%\"", "a burst that never ends", ""),
         ("[link.\"ee\"]\ndelay = \"1ms\"", "x.toml:7: link.ee: \"ee\": the arrow is missing", "a<->b"),
         ("[link.\"ee<->ee\"]\ndelay = \"1ms\"", "both ends are the same", ""),

@@ -39,8 +39,8 @@ pub const CHECKED: &[(&str, &str)] = &[
 const COUNTED: &str = "cuts kills restarts pauses power_losses clock_changes hostile_acts limited bad_readers lies upgrades joined \
     left revoked replaced_roots clones restored_disks wiped_disks flips index_flips index_repairs imports imports_again checks \
     writes acknowledged refused_writes full_disks sealed replayed polls lost_sectors lost_batches torn_writes write_errors \
-    slow_syncs dropped_by_cut dropped_by_queue black_holes lost_packets burst_losses corrupt_packets reordered duplicates \
-    flips_found flips_mended";
+    slow_syncs dropped_by_cut dropped_by_filter dropped_by_queue black_holes lost_packets burst_losses corrupt_packets \
+    reordered duplicates flips_found flips_mended";
 const LIMITATIONS: [&str; 4] = [
     "determinism: the seed fixes the steps and the network's random choices, but not thread timing",
     "separate hosts: all nodes share one kernel and its CPUs with the clients and the network emulator",

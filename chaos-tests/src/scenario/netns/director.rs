@@ -16,13 +16,13 @@ use vatra_model::Class;
 
 use super::InnerArgs;
 use super::clients::SECRET;
-use super::federation::{Federation, public_address};
+use super::federation::{Federation, public_ip};
 use super::history::{self, Event, Reader};
-use super::machine::{Machine, own_address};
+use super::machine::Machine;
 use super::run::Run;
 use super::support::Injector;
-use super::system::{Namespace, command, execute, poll_until};
 use crate::lab::client::links_up_in;
+use crate::lab::system::{Namespace, command, execute, poll_until};
 use crate::lab::{Wan, lock, text};
 use crate::scenario::format::Scenario;
 use crate::scenario::format::compare::Condition;
@@ -100,8 +100,7 @@ pub fn run_inner(args: &InnerArgs) -> anyhow::Result<()> {
 impl Director {
     fn new(args: &InnerArgs, scenario: Scenario, plan: &Plan) -> anyhow::Result<Director> {
         execute(
-            command("sh -ec")
-                .arg("ip link set lo up; ip address add 10.77.0.254/24 dev lo; mount -t tmpfs none /dev/shm"),
+            command("sh -ec").arg("ip link set lo up; ip address add 10.77.0.254 dev lo; mount -t tmpfs none /dev/shm"),
         )?;
         let (logs, joiners, cloned) = (args.report.join("logs"), plan.nodes_of("join"), plan.nodes_of("clone"));
         [&logs, &args.work.join("nodes")].into_iter().try_for_each(fs::create_dir_all)?;
@@ -133,11 +132,7 @@ impl Director {
             |a: usize, b: usize| links.contains(&(names[originals[a]].clone(), names[originals[b]].clone()));
         let pairs = all.clone().flat_map(|a| all.clone().map(move |b| (a, b)));
         let directions = Vec::from_iter(pairs.filter(|(a, b)| is_linked(*a, *b) || is_linked(*b, *a)));
-        let wan = Wan::start(
-            &Vec::from_iter(all.map(|node| (public_address(node), own_address(node)))),
-            &directions,
-            scenario.seed,
-        )?;
+        let wan = Wan::router(all.map(public_ip).collect(), &directions, scenario.seed)?;
 
         let history = Mutex::new(BufWriter::new(File::create(args.report.join(history::FILE))?));
         let (previous, (began, counts, marks, failure, is_over)) = (args.previous.clone(), Default::default());

@@ -16,8 +16,8 @@ use std::time::Duration;
 
 use anyhow::ensure;
 
-use super::system::{Namespace, command, execute, poll_until};
 use crate::lab::lock;
+use crate::lab::system::{Namespace, command, execute, poll_until};
 use crate::scenario::format::quantity::{Share, Span};
 use crate::sim::rng::SimRng;
 

@@ -12,13 +12,18 @@ use vatra_model::MemberCode;
 use super::history::Event;
 use super::machine::Machine;
 use super::run::Run;
-use super::system::execute;
 use crate::lab::lock;
+use crate::lab::system::execute;
 use crate::scenario::format::Scenario;
 
-/// Returns the public address of a node, as assigned by `vatra lab new`. The WAN emulator listens on it.
+/// Returns the address of a machine on the emulated WAN.
+pub(super) fn public_ip(node: usize) -> Ipv4Addr {
+    Ipv4Addr::new(10, 77, 0, node as u8 + 1)
+}
+
+/// Returns the mesh address of a node, as assigned by `vatra lab new`.
 pub(super) fn public_address(node: usize) -> SocketAddr {
-    (Ipv4Addr::new(10, 77, 0, node as u8 + 1), 4100 + 2 * node as u16).into()
+    (public_ip(node), 4100 + 2 * node as u16).into()
 }
 
 pub(super) struct Federation {

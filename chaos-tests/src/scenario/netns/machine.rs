@@ -11,11 +11,12 @@ use anyhow::Context;
 use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process, prlimit};
 
 use super::disk::{Disk, Faults};
-use super::federation::{Federation, public_address};
+use super::federation::{Federation, public_address, public_ip};
 use super::history::{Alert, Event, Reader};
 use super::run::Run;
 use super::support::Injector;
-use super::system::{Namespace, command, execute, faketime, poll_until};
+use crate::lab::system::{Namespace, command, execute, faketime, poll_until};
+use crate::lab::wan::ROUTING_TABLE;
 use crate::lab::wire::metric_sum;
 use crate::lab::{Client, Node, READY_SECONDS_MAX, lock, usage};
 use crate::scenario::format::verbs::{Action, DiskFault};
@@ -104,13 +105,9 @@ impl State {
     }
 }
 
-/// Returns the real mesh address of a node. Its API uses the next port.
-pub(super) fn own_address(node: usize) -> SocketAddr {
-    (Ipv4Addr::new(10, 78, node as u8, 2), 4100).into()
-}
-
 impl Machine {
-    /// Creates a network namespace that can reach only the harness, and installs a node in it without starting it.
+    /// Creates a network namespace that reaches the others only through the WAN emulator, and installs a node in it
+    /// without starting it.
     pub(super) fn new(
         (index, name, original): (usize, &str, usize),
         federation: &Federation,
@@ -118,22 +115,24 @@ impl Machine {
         needs: &[Injector],
         (fuse_namespace, seed): (&Arc<Namespace>, u64),
     ) -> anyhow::Result<Machine> {
-        let (network, mesh, gateway) = (Namespace::new("net")?, own_address(index), format!("10.78.{index}.1"));
+        let (network, wan_ip) = (Namespace::new("net")?, public_ip(index));
+        let (gateway, own) = (format!("10.78.{index}.1"), Ipv4Addr::new(10, 78, index as u8, 2));
         let outside = format!(
-            "ip link add n{index} up type veth peer name eth0 netns {}; ip address add {gateway}/24 dev n{index}",
+            "ip link add n{index} up type veth peer name eth0 netns {}; ip address add {gateway}/24 dev n{index}
+             ip route add {wan_ip} via {own}; ip rule add iif n{index} to 10.77.0.0/24 table {ROUTING_TABLE}",
             network.pid()
         );
         execute(command("sh -ec").arg(outside))?;
         let inside = format!(
-            "ip link set lo up; ip link set eth0 up; ip address add {}/24 dev eth0; ip route add 10.77.0.0/24 via {gateway}",
-            mesh.ip()
+            "ip link set lo up; ip link set eth0 up; ip address add {own}/24 dev eth0; ip address add {wan_ip} dev eth0
+             ip route add 10.77.0.0/24 via {gateway} src {wan_ip}"
         );
         execute(network.command("sh -ec").arg(inside))?;
 
-        let (dir, api, public) =
-            (federation.work.join("nodes").join(name), SocketAddr::new(mesh.ip(), 4101), public_address(original));
+        let (dir, public) = (federation.work.join("nodes").join(name), public_address(original));
+        let (mesh, api) = (SocketAddr::from((Ipv4Addr::UNSPECIFIED, public.port())), SocketAddr::from((own, 4101)));
         execute(command("cp -a").arg(federation.work.join("lab").join(federation.node_name(original))).arg(&dir))?;
-        let config = fs::read_to_string(dir.join("node.toml"))?.replace(&public.to_string(), "0.0.0.0:4100");
+        let config = fs::read_to_string(dir.join("node.toml"))?.replace(&public.to_string(), &mesh.to_string());
         fs::write(
             dir.join("node.toml"),
             config.replace(&format!("{}:{}", public.ip(), public.port() + 1), &api.to_string()),
@@ -196,6 +195,7 @@ impl Machine {
             ]);
             launch.args(["FAKETIME_CACHE_DURATION=1", "FAKETIME_DONT_FAKE_MONOTONIC=1"]);
         }
+        launch.env_remove("HTTPS_PROXY").env_remove("https_proxy");
         launch.arg(run.previous.as_ref().filter(|_| self.state().runs_previous).unwrap_or(&run.federation.binary));
         let (mut node, began) = (lock(&self.node), run.now());
         node.start_with(launch)?;

@@ -2,7 +2,7 @@
 
 use anyhow::{Context, ensure};
 
-use super::system::{command, execute, faketime, in_new_namespaces};
+use crate::lab::system::{command, execute, faketime, in_new_namespaces};
 use crate::scenario::format::error::FileError;
 use crate::scenario::format::selector::Nodes;
 use crate::scenario::format::verbs::{Action, DiskFault};
@@ -91,11 +91,9 @@ impl Injector {
     pub fn probe(self) -> anyhow::Result<()> {
         match self {
             Injector::Namespaces => {
-                let result = execute(
-                    in_new_namespaces(30).args("nsenter -n -t 1 ip link add a0 type veth peer name b0".split(' ')),
-                );
-                result.context(
-                    "install iproute2 and util-linux; run as root if unprivileged user namespaces are disabled",
+                let script = "nsenter -n -t 1 ip link add a0 type veth peer name b0; ip tuntap add mode tun";
+                execute(in_new_namespaces(30).args(["sh", "-ec", script])).context(
+                    "install iproute2 and util-linux; run as root if user namespaces or /dev/net/tun are restricted",
                 )?;
             }
             Injector::Clocks => ensure!(faketime().exists(), "install libfaketime"),

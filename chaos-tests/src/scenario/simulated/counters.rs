@@ -114,6 +114,7 @@ pub const COUNTERS: &[Counter] = &[
     own!("writes", "attempted writes"),
     own!("sealed", "alerts that were sealed for one other member"),
     own!("replayed", "trace events that were replayed"),
+    own!("dropped_by_filter", "UDP or TCP packets dropped by `block` (netns)"),
     own!("dropped_by_queue", "packets dropped because a link queue was full (netns)"),
     own!("lost_sectors", "unflushed sectors lost on power loss (netns)"),
     own!("upgrades", "nodes that changed their software version (netns)"),

@@ -1,4 +1,4 @@
-//! Wrappers for the system tools that a run uses, and namespaces created with them.
+//! Wrappers for the system tools that the lab uses, and namespaces created with them.
 
 use std::io::Read;
 use std::path::PathBuf;
@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 
 /// Builds a command from a space-separated line. Adds the `sbin` directories, which unprivileged users lack, to `PATH`.
-pub(super) fn command(words: &str) -> Command {
+pub(crate) fn command(words: &str) -> Command {
     let mut words = words.split(' ');
     let mut command = Command::new(words.next().unwrap_or_default());
     command.args(words).env("PATH", std::env::var("PATH").unwrap_or_default() + ":/usr/sbin:/sbin");
@@ -16,8 +16,8 @@ pub(super) fn command(words: &str) -> Command {
 }
 
 /// Runs `command` and returns its standard output. Fails unless it exits with code 0.
-pub(super) fn execute(command: &mut Command) -> anyhow::Result<String> {
-    Ok(crate::lab::cli::run(command)?
+pub(crate) fn execute(command: &mut Command) -> anyhow::Result<String> {
+    Ok(super::cli::run(command)?
         .expect_code(0)
         .with_context(|| format!("{:?}", Vec::from_iter(command.get_args())))?
         .stdout)
@@ -26,7 +26,7 @@ pub(super) fn execute(command: &mut Command) -> anyhow::Result<String> {
 /// Returns a command prefix that runs its arguments as root in new network, PID and mount namespaces.
 ///
 /// The namespaces are destroyed when the command exits, when the calling thread exits, or after `seconds_max` seconds.
-pub(super) fn in_new_namespaces(seconds_max: u64) -> Command {
+pub(crate) fn in_new_namespaces(seconds_max: u64) -> Command {
     let user = if rustix::process::geteuid().is_root() { "" } else { " --map-root-user" };
     // When PID 1 of a namespace exits, the kernel kills all other processes in it. PID 1 is `timeout`, which never
     // blocks on a failing disk.
@@ -36,13 +36,13 @@ pub(super) fn in_new_namespaces(seconds_max: u64) -> Command {
 }
 
 /// A Linux namespace of one kind, kept alive by an idle process.
-pub(super) struct Namespace {
+pub(crate) struct Namespace {
     kind: &'static str,
     keeper: Child,
 }
 
 impl Namespace {
-    pub(super) fn new(kind: &'static str) -> anyhow::Result<Namespace> {
+    pub(crate) fn new(kind: &'static str) -> anyhow::Result<Namespace> {
         let mut keeper = command(&format!("unshare --{kind} sh -c"))
             .arg("echo; exec sleep infinity")
             .stdout(Stdio::piped())
@@ -56,23 +56,23 @@ impl Namespace {
         Ok(Namespace { kind, keeper })
     }
 
-    pub(super) fn pid(&self) -> u32 {
+    pub(crate) fn pid(&self) -> u32 {
         self.keeper.id()
     }
 
     /// Builds a command that runs in this namespace.
-    pub(super) fn command(&self, words: &str) -> Command {
+    pub(crate) fn command(&self, words: &str) -> Command {
         command(&format!("nsenter --{} --target {} {words}", self.kind, self.pid()))
     }
 }
 
 /// Returns the path of libfaketime on Debian.
-pub(super) fn faketime() -> PathBuf {
+pub(crate) fn faketime() -> PathBuf {
     format!("/usr/lib/{}-linux-gnu/faketime/libfaketimeMT.so.1", std::env::consts::ARCH).into()
 }
 
 /// Polls `condition` until it holds. Returns `false` if `timeout` expires first.
-pub(super) fn poll_until(timeout: Duration, mut condition: impl FnMut() -> bool) -> bool {
+pub(crate) fn poll_until(timeout: Duration, mut condition: impl FnMut() -> bool) -> bool {
     let began = Instant::now();
     while !condition() {
         if began.elapsed() >= timeout {
