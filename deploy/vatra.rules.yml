@@ -59,7 +59,7 @@ groups:
           summary: "{{ if eq $labels.code \"clock\" }}The clock of {{ $labels.instance }} is wrong{{ else }}The clocks of {{ $labels.instance }} and of another node differ{{ end }} by more than 5 minutes"
           description: "Check that NTP is running: `timedatectl`. Alerts are still accepted, but their timestamps are wrong."
 
-      # Every other member is unreachable, and no drill is the cause.
+      # Every other member is unreachable, and no drill on this node is the cause.
       - alert: VatraIsolated
         expr: count by (job, instance) (vatra_member_reachable) == on (job, instance) vatra_finding{code="member-unreachable"}
         for: 5m

@@ -58,6 +58,8 @@ library!(
     "limits",
     "power-cuts",
     "big-heal",
+    "udp-blocked",
+    "tcp-backlog",
 );
 
 /// A parsed scenario together with its source.

@@ -106,7 +106,7 @@ pub struct MeshLimits {
     pub lane_queue_bytes: usize,
     /// Maximum payload of a frame, in bytes. The link of a peer that announces a larger frame is closed.
     pub frame_bytes_max: usize,
-    /// Maximum number of incoming connections that have not completed the handshake, for each of QUIC and TCP.
+    /// Maximum number of incoming QUIC connections that have not completed the handshake. TCP may have four times as many.
     pub pending_incoming_max: u32,
     /// Maximum number of concurrent outgoing connection attempts.
     pub dials_in_flight_max: usize,

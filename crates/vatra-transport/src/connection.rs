@@ -143,7 +143,7 @@ pub(crate) enum CloseCode {
     Silent = 5,
     #[error("the peer has another connection with this node's key")]
     Duplicate = 6,
-    #[error("large packets from the peer do not arrive")]
+    #[error("the link made no progress; the path may drop large packets")]
     Stalled = 7,
     #[error("the peer moved the link to a better route")]
     Migrated = 8,

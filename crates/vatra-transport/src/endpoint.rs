@@ -31,9 +31,6 @@ pub enum StartError {
     /// The UDP address could not be bound, because it is in use, is not local or requires privileges.
     #[error("failed to bind UDP address {address}")]
     Bind { address: SocketAddr, source: io::Error },
-    /// The address of the TLS listener could not be bound.
-    #[error("failed to bind TCP address {address} for WebSocket connections")]
-    BindTls { address: SocketAddr, source: io::Error },
 }
 
 /// Binds the sockets and starts the transport on the current tokio runtime.
@@ -41,8 +38,8 @@ pub enum StartError {
 /// No peer is admitted or dialled until [`Mesh::set_admission`] and [`Mesh::set_peers`] are called.
 ///
 /// # Errors
-/// Fails if the UDP address or the address of the TLS listener cannot be bound. If only the TCP port of the listen
-/// address is unavailable, the transport starts without it; see [`Mesh::tcp_listen_error`].
+/// Fails if the UDP address cannot be bound. If a TCP port is unavailable, the transport starts without it; see
+/// [`Mesh::tcp_listen_error`].
 pub async fn start(config: MeshConfig) -> Result<(Mesh, MeshEvents), StartError> {
     let MeshConfig { identity, listen: address, limits, fallback } = config;
     let (totals, failed) = (Arc::<Counters>::default(), |source| StartError::Bind { address, source });
@@ -56,12 +53,14 @@ pub async fn start(config: MeshConfig) -> Result<(Mesh, MeshEvents), StartError>
             break (listener, listen, plain);
         }
     };
-    let tcp_listen_error = plain.as_ref().err().map(|error| format!("failed to bind TCP address {listen}: {error}"));
-    let tls =
-        fallback.as_ref().and_then(|fallback| fallback.tls_listener.clone()).map(|TlsListener { address, config }| {
-            Ok((tcp::listen(address).map_err(|source| StartError::BindTls { address, source })?, config))
-        });
-    let listeners = TcpListeners { plain: plain.ok().flatten(), tls: tls.transpose()? };
+    let mut errors = Vec::new();
+    let mut report = |address, error| errors.push(format!("failed to bind TCP address {address}: {error}"));
+    let plain = plain.map_err(|error| report(listen, error)).ok().flatten();
+    let tls = fallback.as_ref().and_then(|fallback| fallback.tls_listener.clone());
+    let tls = tls.and_then(|TlsListener { address, config }| {
+        Some((tcp::listen(address).map_err(|error| report(address, error)).ok()?, config))
+    });
+    let (listeners, tcp_listen_error) = (TcpListeners { plain, tls }, (!errors.is_empty()).then(|| errors.join("; ")));
     let upgrader = fallback.as_ref().map(|fallback| Arc::new(Upgrader::new(&identity, fallback.roots.clone())));
     let (proxy, reverse_proxies) =
         fallback.map(|fallback| (fallback.proxy, fallback.reverse_proxies)).unwrap_or_default();

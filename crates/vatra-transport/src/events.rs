@@ -83,8 +83,10 @@ pub enum DownReason {
     /// No packets were received, not even acknowledgements. The dialer will retry.
     #[error("no packets received from the peer for {} ms", .silence.as_millis())]
     Silent { silence: Duration },
-    /// Small packets arrive but large ones do not, so the link makes no progress. The dialer will try other routes.
-    #[error("large packets do not reach the peer (packet size: the path MTU is probably below 1,228 bytes)")]
+    /// Packets arrive, but the link makes no progress. The dialer will try other routes.
+    #[error(
+        "the link made no progress (packet size: the path MTU may be below 1,228 bytes, or a middlebox throttles it)"
+    )]
     Stalled,
     /// A connection on a better route replaces this one.
     #[error("the link moved to a better route")]

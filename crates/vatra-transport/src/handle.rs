@@ -13,6 +13,7 @@ use vatra_model::NodeKey;
 
 use crate::address::{DialAddress, Host};
 use crate::config::{Admission, PeerAddress};
+use crate::connection::Transport;
 use crate::counters::{Counters, MeshTotals};
 use crate::dialer::Destination;
 use crate::lane::Lane;
@@ -79,7 +80,7 @@ impl Mesh {
         interface_addresses().into_iter().filter(is_bound).map(|ip| SocketAddr::new(ip, listen.port())).collect()
     }
 
-    /// Returns why the TCP port of the listen address could not be bound. Peers can then dial this node only over QUIC.
+    /// Returns why a TCP port could not be bound. Peers then cannot dial this node on that port.
     #[must_use]
     pub fn tcp_listen_error(&self) -> Option<&str> {
         self.inner.shared.tcp_listen_error.as_deref()
@@ -159,7 +160,11 @@ impl Mesh {
     /// Returns the links that are up.
     #[must_use]
     pub fn links(&self) -> Vec<LinkInfo> {
-        self.inner.shared.links().values().map(|link| link.info()).collect()
+        let mut links = Vec::from_iter(self.inner.shared.links().values().map(|link| link.info()));
+        // An outgoing TCP connection comes from an ephemeral port.
+        let seen_over_tcp = links.iter_mut().filter(|link| link.transport != Transport::Quic);
+        seen_over_tcp.flat_map(|link| &mut link.seen_at).for_each(|seen| seen.set_port(self.local_address().port()));
+        links
     }
 
     /// Returns the address, transport and cause of each failure in the last dial of a peer, in words. Returns `None` if

@@ -222,9 +222,12 @@ impl Link {
 
     /// Records this node's address as observed by the peer. Only the first report is kept.
     ///
-    /// The address of any socket but the listening one is ignored, because it cannot be dialled.
+    /// The address of a UDP socket other than the listening one is ignored, because it cannot be dialled. Of a direct TCP
+    /// connection from this node, only the IP address is useful.
     pub(crate) fn set_seen_at(&self, address: SocketAddr) {
-        if self.transport == Transport::Quic && self.source.is_none_or(|source| source == RouteSource::Listener) {
+        if let (Transport::Quic, None | Some(RouteSource::Listener)) | (Transport::Tcp, Some(RouteSource::NewPort)) =
+            (self.transport, self.source)
+        {
             self.seen_at.get_or_init(|| address);
         }
     }

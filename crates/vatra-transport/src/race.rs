@@ -452,9 +452,18 @@ fn wildcard(remote: SocketAddr) -> SocketAddr {
     SocketAddr::new(if remote.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() }, 0)
 }
 
-/// Returns the addresses of this host's network interfaces, sorted, without loopback and link-local addresses.
+/// Returns the addresses of this host's network interfaces, without loopback and link-local addresses.
+///
+/// Callers use only the first few, so the source of the default route comes first and container bridges come last.
 pub(crate) fn interface_addresses() -> Vec<IpAddr> {
+    const BRIDGES: [&str; 6] = ["docker", "br-", "virbr", "podman", "cni", "lxcbr"];
+    // Connecting a UDP socket selects a route, and sends nothing.
+    let socket =
+        UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok().filter(|socket| socket.connect("192.88.99.1:9").is_ok());
+    let default = socket.and_then(|socket| socket.local_addr().ok()).map(|local| local.ip());
     let interfaces = if_addrs::get_if_addrs().unwrap_or_default().into_iter();
     let usable = interfaces.filter(|interface| !interface.is_loopback() && !interface.is_link_local());
-    Vec::from_iter(std::collections::BTreeSet::from_iter(usable.map(|interface| interface.ip())))
+    let is_bridge = |name: &str| BRIDGES.iter().any(|prefix| name.starts_with(prefix));
+    let ranked = usable.map(|interface| (Some(interface.ip()) != default, is_bridge(&interface.name), interface.ip()));
+    std::collections::BTreeSet::from_iter(ranked).into_iter().map(|(_, _, ip)| ip).collect()
 }

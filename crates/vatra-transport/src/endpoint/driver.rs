@@ -274,6 +274,10 @@ impl Driver {
             drop(connection.close(reason.into()));
             return self.reject(node, remote, reason);
         }
+        if self.admitted.contains(&node) {
+            self.quic_handshakes.record_authenticated(remote);
+            self.tcp_handshakes.record_authenticated(remote);
+        }
         self.evict_provisional_for(node);
         self.last_link += 1;
         let id = LinkId(self.last_link);

@@ -1,6 +1,6 @@
 //! Limits on the incoming handshakes of one transport, in total and per source address.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::io;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
@@ -21,8 +21,10 @@ const STARTS_PER_SECOND_MAX: usize = 16;
 /// Factor by which a reverse proxy may exceed these limits, because all of its clients share its address.
 const REVERSE_PROXY_FACTOR: usize = 16;
 
-/// Maximum number of sources that may start a handshake within one second.
-const SOURCES_MAX: usize = 1_024;
+/// Maximum number of unknown sources that may start a handshake within one second. Spoofed sources may use half of it.
+const SOURCES_MAX: usize = 2_048;
+/// Number of addresses from which admitted peers have connected that are remembered.
+const AUTHENTICATED_MAX: usize = 256;
 
 /// The sender of a handshake, for the purpose of limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -44,13 +46,44 @@ pub(super) struct Handshakes {
     starts: HashMap<Source, usize>,
     second_started: Instant,
     reverse_proxies: Vec<IpAddr>,
+    /// Networks at which peers are dialled, and those from which they have connected, most recent last.
+    dialled: HashSet<IpAddr>,
+    authenticated: VecDeque<IpAddr>,
     totals: Arc<Counters>,
 }
 
 impl Handshakes {
     pub(super) fn new(reverse_proxies: Vec<IpAddr>, totals: Arc<Counters>) -> Handshakes {
-        let (tasks, pending, starts) = Default::default();
-        Handshakes { tasks, pending, starts, second_started: Instant::now(), reverse_proxies, totals }
+        let (tasks, pending, starts, dialled, authenticated) = Default::default();
+        Handshakes {
+            tasks,
+            pending,
+            starts,
+            second_started: Instant::now(),
+            reverse_proxies,
+            dialled,
+            authenticated,
+            totals,
+        }
+    }
+
+    /// Sets the addresses at which peers are dialled.
+    pub(super) fn set_dialled(&mut self, addresses: &[IpAddr]) {
+        self.dialled = addresses.iter().map(|ip| self.source(SocketAddr::new(*ip, 0), true).network).collect();
+    }
+
+    /// Records that an admitted peer has connected from `remote`.
+    pub(super) fn record_authenticated(&mut self, remote: SocketAddr) {
+        let network = self.source(remote, true).network;
+        self.authenticated.retain(|other| *other != network);
+        self.authenticated.push_back(network);
+        self.authenticated.drain(..self.authenticated.len().saturating_sub(AUTHENTICATED_MAX));
+    }
+
+    /// Returns whether `source` is probably a peer, whose handshakes take precedence over those of strangers.
+    pub(super) fn is_known(&self, source: Source) -> bool {
+        let is_listed = || self.dialled.contains(&source.network) || self.authenticated.contains(&source.network);
+        source.is_validated && !source.is_reverse_proxy && is_listed()
     }
 
     /// Returns the source that `remote` belongs to. A loopback address counts as a reverse proxy.
@@ -80,7 +113,7 @@ impl Handshakes {
         let factor = if source.is_reverse_proxy { REVERSE_PROXY_FACTOR } else { 1 };
         let is_within_rate = match self.starts.get(&source) {
             Some(starts) => *starts < STARTS_PER_SECOND_MAX * factor,
-            None => self.starts.len() < SOURCES_MAX,
+            None => self.starts.len() < SOURCES_MAX >> u8::from(!source.is_validated) || self.is_known(source),
         };
         is_within_rate && self.count(source) < PENDING_PER_SOURCE_MAX * factor
     }
@@ -89,10 +122,12 @@ impl Handshakes {
         self.pending.iter().filter(|(other, _)| *other == source).count()
     }
 
-    /// Aborts the oldest handshake of the source that has the most, so that idle connections cannot lock peers out.
+    /// Aborts the oldest handshake of the unknown source that has the most, so that idle connections cannot lock peers out.
     pub(super) fn evict(&mut self) {
-        let oldest_first = self.pending.iter().enumerate();
-        if let Some((index, _)) = oldest_first.min_by_key(|(_, (source, _))| std::cmp::Reverse(self.count(*source))) {
+        let mut counts = HashMap::<Source, usize>::new();
+        self.pending.iter().for_each(|(source, _)| *counts.entry(*source).or_default() += 1);
+        let precedence = |source: Source| (self.is_known(source), std::cmp::Reverse(counts[&source]));
+        if let Some(index) = (0..self.pending.len()).min_by_key(|index| precedence(self.pending[*index].0)) {
             self.pending.remove(index).1.abort();
             increment(&self.totals.handshakes_rejected);
         }
@@ -154,6 +189,22 @@ mod tests {
         let addresses = ["192.0.2.1:1", "[::ffff:192.0.2.1]:2", "[2001:db8::1]:1", "[2001:db8::2]:1", "192.0.2.9:1"];
         let (now, sources) = (Instant::now(), addresses.map(|address| source(&handshakes, address)));
         assert_eq!(sources.map(|source| fill(&mut handshakes, now, source)), [8, 0, 8, 0, 128]);
+    }
+
+    #[tokio::test]
+    async fn flood_from_many_addresses_does_not_displace_known_peers() {
+        let (mut handshakes, now) = (Handshakes::new(Vec::new(), Arc::default()), Instant::now());
+        handshakes.set_dialled(&[[192, 0, 2, 1].into()]);
+        handshakes.record_authenticated(([192, 0, 2, 2], 1).into());
+        let peers = ["192.0.2.1:7", "192.0.2.2:7"].map(|address| source(&handshakes, address));
+        handshakes.start(peers[0], std::future::pending());
+        handshakes.start(peers[0], std::future::pending());
+        for number in 0..SOURCES_MAX as u32 {
+            handshakes.start(handshakes.source((number.to_be_bytes(), 1).into(), true), std::future::pending());
+            handshakes.evict();
+        }
+        assert_eq!(handshakes.count(peers[0]), 2);
+        assert!(handshakes.allows(now, peers[1]) && !handshakes.allows(now, source(&handshakes, "192.0.2.3:7")));
     }
 
     #[tokio::test]

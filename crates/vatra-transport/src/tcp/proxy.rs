@@ -34,7 +34,9 @@ pub(crate) struct ProxyServer {
 
 /// Error returned for an invalid proxy URL. It does not repeat the URL, which may contain a password.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[error("expected an HTTP proxy, such as http://proxy.example.org:3128 or http://USER:PASSWORD@192.0.2.1:3128")]
+#[error(
+    "expected an HTTP proxy, such as http://proxy.example.org:3128 or http://USER:PASSWORD@192.0.2.1:3128 (percent-encode the password)"
+)]
 pub struct ParseProxyError;
 
 impl Proxy {
@@ -45,6 +47,10 @@ impl Proxy {
     /// # Errors
     /// Fails if `url` is not an `http` or `https` URL with a valid host.
     pub fn new(url: &str, exemptions: &str) -> Result<Proxy, ParseProxyError> {
+        // Such a character is an unencoded part of the password, whose start would otherwise be displayed as the host.
+        if url.split_once("://").map_or(url, |(_, rest)| rest).trim_end_matches('/').contains(['/', '?', '#']) {
+            return Err(ParseProxyError);
+        }
         let any = Uri::from_static("https://node.invalid");
         let parsed = Matcher::builder().all(url).build().intercept(&any).ok_or(ParseProxyError)?;
         let (has_tls, default_port) = match parsed.uri().scheme_str() {
@@ -140,7 +146,13 @@ mod tests {
 
     #[test]
     fn invalid_url_is_rejected_and_password_is_not_displayed() {
-        for url in ["", "socks5://proxy.example:1080", "http://proxy.example:0", "http://proxy.example:99999"] {
+        for url in [
+            "",
+            "socks5://proxy.example:1080",
+            "http://proxy.example:0",
+            "http://proxy.example:99999",
+            "http://u:12/3@p:1",
+        ] {
             assert_eq!(Proxy::new(url, ""), Err(ParseProxyError), "{url}");
         }
         let proxy = Proxy::new("https://user:secret@proxy.example", "").expect("valid proxy");

@@ -35,6 +35,8 @@ const CLOSE: u8 = 4;
 const MESSAGE_BYTES_MAX: usize = 256;
 /// Maximum interval between round-trip measurements.
 const PING_INTERVAL: Duration = Duration::from_secs(5);
+/// Time without a pong or an acknowledgement from which the connection counts as making no progress, even if bytes arrive.
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time for which a closed connection waits for the peer to receive the close code and disconnect.
 const LINGER: Duration = Duration::from_secs(2);
 /// Maximum number of streams that the peer may open in addition to the session stream. It is one more than there are
@@ -67,6 +69,7 @@ struct State {
     handshake: Duration,
     /// Time at which the outstanding ping was sent.
     ping_sent: Option<Instant>,
+    acknowledged_at: Option<Instant>,
     is_ping_due: bool,
     is_pong_due: bool,
     close_code: Option<CloseCode>,
@@ -77,6 +80,14 @@ struct State {
 impl State {
     fn rtt(&self) -> (Duration, Duration) {
         self.rtt.unwrap_or((self.handshake, self.handshake))
+    }
+
+    /// Returns the time since which the peer has not responded, if that is too long ago.
+    ///
+    /// Received bytes prove nothing about that: a middlebox can pass them too slowly for any message to complete.
+    fn stalled_since(&self, now: Instant) -> Option<Instant> {
+        let since = self.ping_sent?.max(self.acknowledged_at.unwrap_or(self.ping_sent?));
+        (now >= since + PROGRESS_TIMEOUT).then_some(since)
     }
 
     fn is_ack_due(&self) -> bool {
@@ -106,7 +117,8 @@ impl State {
         for (total, bytes) in totals.iter_mut().zip(payload.as_chunks().0) {
             *total = u32::from_le_bytes(*bytes);
         }
-        self.pacer.acknowledge(Instant::now(), totals, self.rtt().1);
+        let now = *self.acknowledged_at.insert(Instant::now());
+        self.pacer.acknowledge(now, totals, self.rtt().1);
         self.blocked.iter_mut().filter_map(Option::take).for_each(Waker::wake);
     }
 
@@ -316,8 +328,7 @@ impl Connection for TcpConnection {
     fn stats(&self) -> PathStats {
         let state = self.session.state();
         let (rtt, min_rtt) = state.rtt();
-        // A lost segment blocks all later ones, so a path that drops large packets appears silent.
-        PathStats { received: state.received, rtt, min_rtt, retransmitting_since: None }
+        PathStats { received: state.received, rtt, min_rtt, retransmitting_since: state.stalled_since(Instant::now()) }
     }
 
     fn probe(&self) {
@@ -420,5 +431,23 @@ impl AsyncWrite for PacedStream {
 impl Drop for PacedStream {
     fn drop(&mut self) {
         self.session.state().dropped.extend(self.inner.take());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unanswered_ping_stalls_connection_unless_data_is_acknowledged() {
+        let mut state = State { is_ping_due: true, ..State::default() };
+        state.take_output();
+        let sent = state.ping_sent.expect("a ping was due");
+        let late = sent + PROGRESS_TIMEOUT;
+        assert_eq!([sent, late].map(|now| state.stalled_since(now)), [None, Some(sent)]);
+        state.acknowledged_at = Some(late);
+        assert_eq!(state.stalled_since(late), None);
+        state.on_pong();
+        assert_eq!(state.stalled_since(late + PROGRESS_TIMEOUT), None);
     }
 }

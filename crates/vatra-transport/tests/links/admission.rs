@@ -165,7 +165,6 @@ async fn bind_error_reports_address() {
             let cause = source.get_ref().and_then(std::error::Error::source);
             assert!(cause.is_none(), "the cause must appear only once: {cause:?}");
         }
-        Err(other) => panic!("unexpected error: {other}"),
         Ok(_) => panic!("binding the same address twice succeeded"),
     }
 }

@@ -6,7 +6,9 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::{TcpSocket, TcpStream};
-use vatra_transport::{DialAddress, Lane, LinkEvent, RejectReason, SendError, Transport};
+use vatra_transport::{
+    DialAddress, FallbackConfig, Lane, LinkEvent, MeshConfig, RejectReason, SendError, TlsListener, Transport,
+};
 
 use crate::harness::{Node, config, ephemeral_address, eventually, identity, text_from};
 
@@ -73,9 +75,25 @@ async fn unexpected_and_unknown_keys_are_rejected() {
     assert!(a.mesh.links().is_empty() && b.mesh.links().is_empty());
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn node_with_only_tcp_links_learns_its_address() {
+    let (a, _b) = pair(Transport::Tcp).await;
+    assert_eq!(a.mesh.links()[0].seen_at, Some(a.mesh.local_address()));
+}
+
+#[tokio::test]
+async fn busy_tls_port_is_reported_without_preventing_start() {
+    let occupant = Node::new(1).await;
+    let tls_listener =
+        Some(TlsListener { address: occupant.mesh.local_address(), config: std::sync::Arc::new(|| None) });
+    let fallback = Some(FallbackConfig { tls_listener, ..FallbackConfig::default() });
+    let node = Node::with(MeshConfig { fallback, ..config(2, ephemeral_address()) }).await;
+    assert!(node.mesh.tcp_listen_error().is_some_and(|error| error.contains("in use")));
+}
+
 #[tokio::test]
 async fn disabled_fallback_opens_no_tcp_port() {
-    let node = Node::with(vatra_transport::MeshConfig { fallback: None, ..config(1, ephemeral_address()) }).await;
+    let node = Node::with(MeshConfig { fallback: None, ..config(1, ephemeral_address()) }).await;
     assert!(TcpStream::connect(node.mesh.local_address()).await.is_err());
 }
 

@@ -89,6 +89,10 @@ impl Driver {
             }
         }
         self.selector.reserve_for(configured);
+        let resolved = self.network.resolver.export(|_| true).into_values().flatten();
+        let dialled = Vec::from_iter(self.desired.peers.iter().filter_map(|peer| peer.address.ip()).chain(resolved));
+        self.quic_handshakes.set_dialled(&dialled);
+        self.tcp_handshakes.set_dialled(&dialled);
         self.shared.failed_dials().retain(|to, _| plan.contains_key(to));
         self.dials.cancel(|to| !plan.contains_key(to));
         self.dialer.set_targets(Instant::now(), plan, &self.selector.connected());

@@ -13,6 +13,9 @@ use crate::counters::increment;
 /// Pause after a failure to accept a connection, which usually means that the process has no file descriptors left.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
+/// Factor by which the limit on TCP handshakes exceeds that on QUIC handshakes, because they take more round trips.
+const TCP_PENDING_FACTOR: usize = 4;
+
 /// The listening sockets of the fallback transport.
 pub(crate) struct TcpListeners {
     /// Accepts libp2p and unencrypted WebSocket connections on the mesh port.
@@ -57,15 +60,19 @@ impl Driver {
     /// Handles an incoming QUIC connection.
     ///
     /// From half of the total limit, or at the limit of its source, the peer must first validate its address with a QUIC
-    /// Retry. At the total limit the connection is ignored, so that the peer retransmits.
+    /// Retry. At the total limit, a known peer displaces another handshake, and any other connection is ignored.
     pub(super) fn on_incoming_quic(&mut self, incoming: quinn::Incoming) {
         let (handshakes, pending_max) = (&mut self.quic_handshakes, self.limits.pending_incoming_max as usize);
         let source = handshakes.source(incoming.remote_address(), incoming.remote_address_validated());
         let (is_allowed, pending) = (handshakes.allows(Instant::now(), source), handshakes.pending());
-        if pending < pending_max && (!is_allowed || pending * 2 >= pending_max) && incoming.may_retry() {
+        let has_room = pending < pending_max || handshakes.is_known(handshakes.source(incoming.remote_address(), true));
+        if has_room && (!is_allowed || pending * 2 >= pending_max) && incoming.may_retry() {
             // `retry` fails only if `may_retry` is false.
             drop(incoming.retry());
-        } else if pending < pending_max && is_allowed {
+        } else if has_room && is_allowed {
+            if pending >= pending_max {
+                handshakes.evict();
+            }
             return handshakes.start(source, self.network.listener.clone().accept(incoming));
         } else {
             incoming.ignore();
@@ -80,7 +87,7 @@ impl Driver {
         if !handshakes.allows(Instant::now(), source) {
             return increment(&self.shared.totals.handshakes_rejected);
         }
-        if handshakes.pending() >= self.limits.pending_incoming_max as usize {
+        if handshakes.pending() >= TCP_PENDING_FACTOR * self.limits.pending_incoming_max as usize {
             handshakes.evict();
         }
         handshakes.start(source, async move { upgrader.accept(stream, tls).await });
