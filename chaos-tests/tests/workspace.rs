@@ -26,9 +26,10 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ),
     ("vatra-transport", &["vatra-model"]),
     ("vatra-site", &["vatra-model"]),
-    ("vatra-sinks", &["vatra-model", "vatra-stream"]),
-    ("vatra-client", &[]),
-    ("vatra-api", &["vatra-model", "vatra-sinks", "vatra-formats", "vatra-stream", "vatra-store"]),
+    ("vatra-api-types", &["vatra-model"]),
+    ("vatra-sinks", &["vatra-model", "vatra-api-types", "vatra-stream"]),
+    ("vatra-client", &["vatra-model", "vatra-api-types"]),
+    ("vatra-api", &["vatra-model", "vatra-api-types", "vatra-sinks", "vatra-formats", "vatra-stream", "vatra-store"]),
     (
         "vatra-node",
         &[
@@ -44,6 +45,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "vatra-sinks",
             "vatra-site",
             "vatra-transport",
+            "vatra-api-types",
             "vatra-api",
         ],
     ),
@@ -56,6 +58,8 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "vatra-formats",
             "vatra-store",
             "vatra-transport",
+            "vatra-api-types",
+            "vatra-client",
             "vatra-api",
             "vatra-node",
         ],
@@ -85,6 +89,8 @@ const HEAVY_DEPENDENCIES: &[(&str, &str)] = &[
     ("sled", "vatra-store"),
     ("quinn", "vatra-transport"),
     ("axum", "vatra-api"),
+    ("reqwest", "vatra-client"),
+    ("libp2p-core", "vatra-transport"),
     ("hpke", "vatra-seal"),
     ("chacha20poly1305", "vatra-seal"),
     ("openraft", "vatra-site"),
@@ -94,7 +100,7 @@ const HEAVY_DEPENDENCIES: &[(&str, &str)] = &[
 
 /// The crates that perform no I/O.
 const SANS_IO: &[&str] =
-    &["vatra-model", "vatra-seal", "vatra-record", "vatra-replica", "vatra-bundle", "vatra-formats"];
+    &["vatra-model", "vatra-seal", "vatra-record", "vatra-replica", "vatra-bundle", "vatra-formats", "vatra-api-types"];
 
 /// Identifiers that must not appear in a sans-I/O crate, except in its unit tests.
 const IO_NAMES: &[&str] = &[
@@ -325,6 +331,27 @@ fn generated_reference_is_up_to_date() {
         fs::write(&path, &expected).unwrap();
     }
     assert!(fs::read_to_string(&path).unwrap() == expected, "{} is out of date; run `make reference`", path.display());
+}
+
+/// The groups of `mod` lines in the crate root are the layers.
+#[test]
+fn api_modules_use_only_lower_layers() {
+    let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates/vatra-api/src");
+    let root = fs::read_to_string(src.join("lib.rs")).unwrap();
+    let layer_of = |module: &str| root.split("\n\n").position(|group| group.contains(&format!("mod {module};")));
+    for path in rust_files(&src).into_iter().filter(|path| !path.ends_with("lib.rs")) {
+        let relative = path.strip_prefix(&src).unwrap().to_str().unwrap();
+        let (own, text) = (relative.split(['/', '.']).next().unwrap(), fs::read_to_string(&path).unwrap());
+        for line in text.lines().filter(|line| !line.trim_start().starts_with("//")) {
+            for rest in line.split("crate::").skip(1) {
+                let used = rest.split(|c: char| !c.is_alphanumeric() && c != '_').next().unwrap();
+                assert!(
+                    used == own || layer_of(used).is_some_and(|layer| Some(layer) < layer_of(own)),
+                    "{relative}: {line}"
+                );
+            }
+        }
+    }
 }
 
 fn rust_files(dir: &Path) -> Vec<PathBuf> {

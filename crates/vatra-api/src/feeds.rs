@@ -1,25 +1,25 @@
 //! Pollable feeds in MISP, CAP, CSAF and vCard formats.
 
-use std::sync::Arc;
+use vatra_api_types::Problem;
 
+use crate::context::Call;
+use crate::middleware::audit::audit_reads;
+use crate::service::{ArchiveEntry, ArchiveQuery, ExportedRecord, Service, blocking};
 use axum::body::Body;
 use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE, ETAG, IF_NONE_MATCH};
 use axum::http::{HeaderName, Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use futures::{StreamExt, stream};
 use sha2::{Digest, Sha256};
+use std::sync::Arc;
 use uuid::Uuid;
 use vatra_formats::export::{Publisher, cap, csaf, misp, record_uuid, tlp_label, vcard};
 use vatra_model::schema::enums::{AlertKind, ContactStatus, Tlp};
 use vatra_model::{MemberCode, RecordId, RecordKind, WallMs};
 
-use crate::api::Call;
-use crate::archive::{ArchiveEntry, ArchiveQuery, ExportedRecord, blocking};
-use crate::audit::audit_reads;
-use crate::{Problem, Service};
-
 /// Maximum number of entries per page of the CAP Atom feed.
 const ATOM_ENTRIES_MAX: usize = 500;
+
 /// Number of records read per batch when streaming a feed file.
 const READ_BATCH_RECORDS: usize = 64;
 
@@ -138,7 +138,7 @@ pub(crate) async fn serve<S: Service>(call: Call<S>) -> Result<Response, Problem
     if !matches!(*call.request.method(), Method::GET | Method::HEAD) {
         return Err(Problem::method_not_allowed("GET"));
     }
-    call.no_parameters()?;
+    call.query()?.finish()?;
     // MISP redistributes fetched events regardless of their markings, so cap the clearance at AMBER. By issuing an
     // AMBER token, the operator asserts that this MISP instance does not redistribute.
     let is_misp = matches!(file, FeedFile::MispManifest | FeedFile::MispHashes | FeedFile::MispEvent(_));

@@ -5,12 +5,12 @@
 //!
 //! # Main types
 //!
-//! - [`Service`] is the interface to the node. Its methods fail with a [`ServiceError`].
+//! - [`Service`] is the interface to the node. It combines one trait per resource, such as [`AlertService`].
 //! - [`Api`] combines a service with an [`ApiConfig`], and [`serve`] runs it on a TCP listener.
-//! - [`ROUTES`] lists each route with its required [`Role`]. The router and the [`openapi_document`] are generated from
-//!   it.
 //! - [`Token`] configures a client, and [`Caller`] is the authenticated client that a service method receives.
-//! - [`Problem`] is the error response format (RFC 9457).
+//!
+//! The routes and their types are declared in [`vatra_api_types::routes`]. The router and the [`openapi_document`] are
+//! generated from that table.
 //!
 //! # Usage
 //!
@@ -29,7 +29,8 @@
 //!
 //! use prometheus_client::registry::Registry;
 //! use sha2::{Digest, Sha256};
-//! use vatra_api::{Api, ApiConfig, ApiMetrics, Role, ServerConfig, Service, Token, serve};
+//! use vatra_api::{Api, ApiConfig, ApiMetrics, ServerConfig, Service, Token, serve};
+//! use vatra_api_types::Role;
 //! use vatra_model::schema::enums::Tlp;
 //! use vatra_stream::Hub;
 //!
@@ -57,97 +58,27 @@
 //! }
 //! ```
 
-mod routes;
-
-mod api;
-mod auth;
-mod server;
-
-mod administration;
-mod alerts;
-mod archive;
-mod audiences;
-mod audit;
-mod bulk;
-mod bundles;
-mod claims;
+// Each module uses only those in the groups above it, which `chaos-tests/tests/workspace.rs` checks.
 mod console;
-mod contacts;
-mod desk;
-mod doctor;
-mod erasures;
-mod exercises;
-mod feeds;
-mod health;
+mod openapi;
+mod response;
+mod service;
+
 mod inbox;
-mod indicators;
-mod links;
-mod login;
-mod logs;
-mod quarantine;
-mod reload;
-mod responses;
-mod streams;
-mod subscriptions;
+mod middleware;
+
+mod context;
+
+mod feeds;
+mod routes;
 mod taxii;
 
-mod cors;
-mod openapi;
+mod server;
 
-mod error;
-mod members;
-mod service;
-mod status;
-
-mod body;
-pub mod limits;
-mod metrics;
-mod pages;
-mod parameters;
-mod pool;
-mod problem;
-
-pub use administration::Administration;
-pub use api::{Api, ApiConfig};
-pub use archive::{Archive, ArchiveEntry, ArchiveQuery, ExportedRecord};
-pub use audiences::{AudienceStatus, Preview, PreviewReader, ReaddressRequest, ReaddressResult};
-pub use audit::{ANONYMOUS, AuditClass, AuditEvent, Auditing, is_restricted, request_source};
-pub use auth::{Caller, Role, Token};
-pub use bundles::{
-    BundleChunk, BundleCreator, BundleDownload, BundleImportProgress, BundleImportResult, BundleProgressSender,
-    BundleRejection, BundleRequest, BundleStage, BundleUpload, too_large as bundle_too_large,
-};
-pub use claims::{CLAIMANT_BYTES_MAX, Claim, ClaimRequest, ClaimedAlert};
-pub use desk::{
-    AlertProgress, CharterStatus, ConflictWriters, ConflictingValue, DutyAlert, DutyReport, Identity, MemberInfo,
-    MemberProgress, MeshLink, MeshNode, MeshStatus, OnCall,
-};
-pub use doctor::{Diagnosis, Finding, IssueSeverity, RunState};
-pub use erasures::{Deletion, Erasure, ErasureReceipt, MissingEntries, OpenDeletions, SuspendedDeletion};
-pub use error::{ServiceError, ServiceErrorKind};
-pub use exercises::{ControlCommand, ExerciseStatus};
-pub use indicators::{IndicatorCursor, IndicatorPage, IndicatorsQuery, ParseIndicatorCursorError};
-pub use logs::{LogContents, LogEntry, LogHead, LogStatement, LogsQuery, StatementKind};
-pub use members::{
-    Delivery, ForkStatus, IncarnationStatus, MemberReach, MemberStatus, NodeReach, NodeStatus, QuarantineStatus, Reach,
-    Reachability,
-};
-pub use metrics::ApiMetrics;
+pub use context::{Api, ApiConfig};
+pub use middleware::audit::request_source;
+pub use middleware::auth::Token;
+pub use middleware::metrics::ApiMetrics;
 pub use openapi::document as openapi_document;
-pub use problem::Problem;
-pub use quarantine::QuarantinedOrigin;
-pub use reload::ReloadResult;
-pub use routes::{Access, Operation, ROUTES, Route};
 pub use server::{ServeError, ServerConfig, Tls, TlsFiles, serve};
-pub use service::{
-    CloseAction, CutRequest, CutTarget, HistoryItem, HistoryOp, HistoryQuery, IDEMPOTENCY_KEY_BYTES_MAX, IfMatch,
-    ListQuery, NewAlert, NewContact, OnExisting, Page, Readiness, Receipt, Roster, Service, Since, ViewJson,
-};
-pub use status::{
-    CutStatus, FrontierStatus, Issue, LinkState, LinkStatus, LinkTransport, ReplicationLag, SiteGroup, SiteMember,
-    Status, StoreState, StoreStatus,
-};
-pub use subscriptions::{
-    NamedSubscription, OpenedSubscription, SinkCreator, SinkStatus, SubscriptionAction, SubscriptionRequest,
-    Subscriptions,
-};
+pub use service::*;

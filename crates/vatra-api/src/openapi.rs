@@ -1,15 +1,9 @@
 //! Generation of the OpenAPI 3.1 document from the route table and the request and response types.
 
-mod operations;
-mod schemas;
-
-use serde_json::{Map, Value, json};
-
-use self::operations::OperationSpec;
-use self::schemas::Schemas;
-use crate::auth::Role;
-use crate::problem::Problem;
-use crate::routes::{Access, ROUTES, Route};
+use serde_json::json;
+use serde_json::{Map, Value};
+use vatra_api_types::routes::ROUTES;
+use vatra_api_types::{Access, OperationSpec, Problem, Role, Route, Schemas};
 
 const DESCRIPTION: &str = "The HTTP API of a Vatra node. Errors are returned as problem documents (RFC 9457). Unknown fields and \
      parameters are rejected with an error that names them. Each operation gives its minimum required role in \
@@ -61,7 +55,7 @@ pub fn document() -> Value {
 }
 
 fn operation(route: &Route, schemas: &mut Schemas) -> Value {
-    let OperationSpec { parameters, body, mut responses } = OperationSpec::for_route(route, schemas);
+    let OperationSpec { parameters, body, mut responses, .. } = OperationSpec::of(route, schemas);
     responses.insert("default".to_owned(), json!({"$ref": "#/components/responses/Problem"}));
     let mut operation = json!({
         "operationId": route.operation.id(),

@@ -1,39 +1,43 @@
 //! HTTP/1.1 server: accept loop, connection limits, timeouts and graceful shutdown.
 
-mod connections;
+mod audit_guard;
 mod head_errors;
+mod hidden_objects;
+mod router;
 mod stall;
 mod tls;
 
-use std::future::Future;
 use std::io;
 use std::net::TcpListener;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use hyper::Request;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
-use hyper::service::{Service as _, service_fn};
+use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use thiserror::Error;
-use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
+use vatra_api_types::limits::{CONNECTION_BUFFER_BYTES, HEADER_BYTES_MAX, HEADERS_MAX};
 
-pub(crate) use self::connections::Connection;
-use self::connections::UnauthenticatedConnections;
-use self::head_errors::HeadErrorRewriter;
-use self::stall::StallGuard;
-pub use self::tls::{Tls, TlsFiles};
-use crate::api::Api;
-use crate::limits::{CONNECTION_BUFFER_BYTES, HEADER_BYTES_MAX, HEADERS_MAX};
+use crate::context::Api;
+use crate::middleware::connections::{Connection, UnauthenticatedConnections};
+use crate::server::head_errors::HeadErrorRewriter;
+use crate::server::stall::StallGuard;
 use crate::service::Service;
+use hyper::Request;
+use hyper::service::Service as _;
+use tokio::io::AsyncWriteExt as _;
+
+pub use self::tls::{Tls, TlsFiles};
 
 /// Delay after a failed accept, for example when file descriptors are exhausted.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
+
 /// Timeout for writing an error response before a connection is closed.
 const FINAL_RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 

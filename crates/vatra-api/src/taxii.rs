@@ -3,6 +3,16 @@
 mod objects;
 mod query;
 
+use vatra_api_types::Problem;
+use vatra_api_types::limits::BODY_BYTES_MAX;
+
+use self::objects::{CollectionKind, Resource};
+use self::query::Query;
+use crate::context::Call;
+use crate::middleware::audit::audit_reads;
+use crate::response::problem_response;
+use crate::service::Service;
+use crate::service::blocking;
 use axum::http::header::{ACCEPT, CONTENT_TYPE, LOCATION};
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode};
 use axum::response::{IntoResponse, Response};
@@ -10,15 +20,8 @@ use serde_json::{Value, json};
 use vatra_formats::export::named_uuid;
 use vatra_model::exercise::TITLE_PREFIX;
 
-use self::objects::{CollectionKind, Resource};
-use self::query::Query;
-use crate::api::Call;
-use crate::archive::blocking;
-use crate::audit::audit_reads;
-use crate::limits::BODY_BYTES_MAX;
-use crate::{Problem, Service, inbox};
-
 const TAXII: &str = "application/taxii+json;version=2.1";
+
 const STIX: &str = "application/stix+json;version=2.1";
 
 struct Collection {
@@ -84,13 +87,11 @@ fn taxii_response(status: StatusCode, json: String) -> Response {
 }
 
 /// Converts a problem into a TAXII error resource (section 3.6.1).
-pub(crate) fn error_response(problem: Problem) -> Response {
-    let details = json!(problem);
+pub(crate) fn error_response(problem: &Problem) -> Response {
     let description =
-        Vec::from_iter(["detail", "remedy"].iter().filter_map(|field| details[field].as_str())).join("; ");
-    let resource =
-        json!({"title": details["title"], "description": description, "http_status": problem.status().as_str()});
-    let mut response = problem.into_response().map(|_| resource.to_string().into());
+        problem.remedy.iter().fold(problem.detail.clone(), |detail, remedy| format!("{detail}; {remedy}"));
+    let resource = json!({"title": problem.title, "description": description, "http_status": problem.status.as_str()});
+    let mut response = problem_response(problem).map(|_| resource.to_string().into());
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(TAXII));
     response
 }
@@ -141,7 +142,7 @@ pub(crate) async fn serve<S: Service>(call: Call<S>) -> Result<Response, Problem
         }
         ["api", "ops"] => root("Operations"),
         ["api", "exercise"] => root("Exercises"),
-        ["api", "ops", "status", id] => inbox::status(&call.api, &call.caller, id).await?,
+        ["api", "ops", "status", id] => crate::inbox::status(&call.api.shared.inbox, &call.caller, id).await?,
         ["api", root @ ("ops" | "exercise"), "collections"] => {
             json!({"collections": Vec::from_iter(collections(call.service(), root).await?.iter().map(Collection::resource))})
         }
@@ -186,7 +187,7 @@ async fn serve_collection<S: Service>(
     let slot = call.api.shared.pools.searches.acquire(&call.caller, 1)?;
     match (method, collection.contents) {
         (Method::GET, Some(contents)) => {
-            let query = Query::parse(call.parameters()?, id, call.api.shared.hub.store_id())?;
+            let query = Query::parse(call.query()?, id, call.api.shared.hub.store_id())?;
             let clearance = call.caller.clearance();
             let (response, records) = blocking(call.service().archive(), move |archive| {
                 slot.while_held(objects::page(archive, &contents, collection.is_exercise, clearance, query, resource))
@@ -213,9 +214,12 @@ async fn serve_collection<S: Service>(
             let envelope = call.raw_body().await?;
             Ok(taxii_response(
                 StatusCode::ACCEPTED,
-                inbox::submit(&call.api, &call.caller, envelope).await?.to_string(),
+                crate::inbox::submit(&call.api.shared.inbox, &call.caller, envelope).await?.to_string(),
             ))
         }
         _ => Err(Problem::forbidden("the inbox is write-only, and all other collections are read-only")),
     }
 }
+
+#[cfg(test)]
+mod tests;

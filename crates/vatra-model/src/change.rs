@@ -13,7 +13,7 @@ use std::fmt;
 
 use minicbor::{Decoder, Encoder};
 use schemars::JsonSchema;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use decode::{RawChange, find_token_name};
@@ -98,7 +98,7 @@ pub enum IdSource {
 }
 
 /// What caused a change. Automatic changes lose every conflict with a person's (ADR 0072).
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, JsonSchema)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 #[schemars(rename = "ChangeSource")]
 #[repr(u8)]

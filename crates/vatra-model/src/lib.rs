@@ -82,6 +82,7 @@ pub mod draft;
 pub mod view;
 
 pub mod erasure;
+pub mod event;
 pub mod exercise;
 pub mod fork;
 pub mod frontier;

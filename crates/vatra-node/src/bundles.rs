@@ -11,7 +11,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, PoisonError};
 
 use tokio::sync::{Semaphore, watch};
-use vatra_api::{ServiceError, ServiceErrorKind};
+use vatra_api_types::{ServiceError, ServiceErrorKind};
 use vatra_bundle::{ImportCounts, Receipt};
 use vatra_model::certificate::SignedCertificate;
 use vatra_model::{MemberCode, Secret};

@@ -33,7 +33,7 @@ pub(crate) use self::roster::RosterContact;
 pub(crate) use self::sealing::SealingFacts;
 pub use self::stopped::{RUNNING, SILENT, diagnose_offline};
 
-use vatra_api::{Diagnosis, Finding, IssueSeverity, QuarantinedOrigin, Reachability, RunState};
+use vatra_api_types::{Diagnosis, Finding, IssueSeverity, QuarantinedOrigin, Reachability, RunState};
 use vatra_model::WallMs;
 
 use vatra_projection::incarnations::IncarnationInfo;
@@ -72,7 +72,8 @@ pub(crate) fn diagnose(facts: &Facts) -> Diagnosis {
         let warning = finding(IssueSeverity::Warning, "origin-quarantined", message, remedy);
         findings.add(warning.about(origin).since(Some(*since)));
     }
-    let mut diagnosis = Diagnosis::new(facts.identity.clone(), facts.at, run_state(facts), findings.0);
+    let (node, name, member) = facts.identity.clone();
+    let mut diagnosis = Diagnosis::new(node, name, member, facts.at, run_state(facts), findings.0);
     let surplus = diagnosis.findings.len().saturating_sub(FINDINGS_MAX);
     if surplus > 0 {
         diagnosis.findings.truncate(FINDINGS_MAX);
@@ -114,7 +115,7 @@ fn finding(
 ) -> Finding {
     Finding {
         severity,
-        code,
+        code: code.into(),
         subject: None,
         message: message.into(),
         remedy: remedy.into(),

@@ -32,18 +32,19 @@ use std::sync::{Arc, Mutex};
 
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use vatra_api::{
-    Archive, AudienceStatus, BundleDownload, BundleImportResult, BundleProgressSender, BundleRequest, BundleUpload,
-    Caller, CharterStatus, Claim, ClaimRequest, ClaimedAlert, CloseAction, ConflictWriters, CutRequest, CutTarget,
-    Diagnosis, DutyReport, HistoryItem, HistoryQuery, Identity, IfMatch, IndicatorPage, IndicatorsQuery, ListQuery,
-    LogHead, LogsQuery, MemberInfo, MeshStatus, NewAlert, NewContact, Page, Preview, Reach, ReaddressRequest,
-    ReaddressResult, Readiness, Receipt, ReloadResult, Roster, Service, ServiceError, ServiceErrorKind, Status,
-    ViewJson,
+    AlertService, Archive, ArchiveService, BundleDownload, BundleProgressSender, BundleRequest, BundleService,
+    BundleUpload, Caller, ClaimRequest, ClaimService, CloseAction, HealthService, HistoryQuery, IndicatorsQuery,
+    LinkService, ListQuery, LogsQuery, MaintenanceService, NewAlert, Page, Readiness, ViewJson,
 };
-use vatra_model::charter::CharterMember;
-use vatra_model::draft::{AlertDraft, AlertPatch, ContactPatch, Patched, ResponseDraft, SetPatch};
+use vatra_api_types::{
+    BundleImportResult, Claim, ClaimedAlert, ConflictWriters, CutRequest, CutTarget, Diagnosis, HistoryItem, IfMatch,
+    IndicatorPage, LogHead, Preview, Reach, ReaddressRequest, ReaddressResult, Receipt, ReloadResult, ServiceError,
+    ServiceErrorKind, Status,
+};
+use vatra_model::draft::{AlertDraft, AlertPatch, Patched, ResponseDraft, SetPatch};
 use vatra_model::schema::alert_elements::TimelineEntry;
 use vatra_model::schema::enums::{AlertStatus, Tlp};
-use vatra_model::{MemberCode, Position, RecordId, RecordKind, WallMs};
+use vatra_model::{MemberCode, Position, RecordId, RecordKind};
 use vatra_site::{Command, Outcome};
 use vatra_store::ReadOnlyReason;
 use vatra_store::engine::EngineError;
@@ -202,7 +203,7 @@ impl NodeService {
     }
 }
 
-impl Service for NodeService {
+impl AlertService for NodeService {
     async fn create_alert(&self, caller: &Caller, alert: NewAlert, if_match: IfMatch) -> Result<Receipt, ServiceError> {
         self.publish_one(caller, alert, call_options(caller, if_match)).await
     }
@@ -223,10 +224,6 @@ impl Service for NodeService {
         if_match: IfMatch,
     ) -> Result<ReaddressResult, ServiceError> {
         self.readdress(caller, id, request, if_match).await
-    }
-
-    async fn audiences(&self, clearance: Tlp) -> Result<Vec<AudienceStatus>, ServiceError> {
-        self.read(move |inner| audiences::totals(inner, clearance)).await
     }
 
     async fn update_alert(
@@ -268,59 +265,12 @@ impl Service for NodeService {
         self.call_one(LocalOp::PatchAlert { record: id, patch: Box::new(patch) }, call_options(caller, if_match)).await
     }
 
-    async fn create_contact(&self, caller: &Caller, mut contact: NewContact) -> Result<Receipt, ServiceError> {
-        check_clearance(caller, Some(&contact.draft.tlp.unwrap_or(Tlp::Green)))?;
-        self.resolve_audience(caller, &mut contact.draft.audience)?;
-        let class = contact.draft.class();
-        let nonce = nonce(contact.nonce)?;
-        let create = contact.draft.into_create(self.inner.member, nonce)?;
-        let options = call_options(caller, IfMatch::default());
-        self.call_one(LocalOp::Create { create: Box::new(create), parts: Vec::new(), class }, options).await
-    }
-
-    async fn update_contact(
-        &self,
-        caller: &Caller,
-        id: RecordId,
-        patch: ContactPatch,
-        if_match: IfMatch,
-    ) -> Result<Receipt, ServiceError> {
-        let tlp = patch.tlp.as_new().copied();
-        self.patch(caller, LocalOp::PatchContact { record: id, patch: Box::new(patch) }, tlp, if_match).await
-    }
-
-    async fn remove_contact(&self, caller: &Caller, id: RecordId, if_match: IfMatch) -> Result<Receipt, ServiceError> {
-        let patch = Box::new(ContactPatch::left());
-        self.call_one(LocalOp::PatchContact { record: id, patch }, call_options(caller, if_match)).await
-    }
-
     async fn alert(&self, id: RecordId) -> Result<Option<ViewJson>, ServiceError> {
         self.view(id, RecordKind::Alert).await
     }
 
-    async fn contact(&self, id: RecordId) -> Result<Option<ViewJson>, ServiceError> {
-        self.view(id, RecordKind::Contact).await
-    }
-
     async fn alerts(&self, query: ListQuery) -> Result<Page<ViewJson>, ServiceError> {
         self.read(move |inner| lists::records(inner, RecordKind::Alert, &query)).await
-    }
-
-    async fn contacts(&self, query: ListQuery) -> Result<Page<ViewJson>, ServiceError> {
-        self.read(move |inner| lists::records(inner, RecordKind::Contact, &query)).await
-    }
-
-    async fn roster(&self, member: MemberCode, query: ListQuery) -> Result<Roster, ServiceError> {
-        let trust = self.inner.shared.trust.read().unwrap_or_else(PoisonError::into_inner).clone();
-        if trust.charter().current().member(member).is_none() {
-            return Err(ServiceError::new(
-                ServiceErrorKind::NotFound,
-                format!("{member} is not a member of this federation"),
-            ));
-        }
-        let last_seen = self.query_last_seen(member).await?;
-        let page = self.read(move |inner| lists::records(inner, RecordKind::Contact, &query)).await?;
-        Ok(Roster { page, heard_at: last_seen })
     }
 
     async fn indicators(&self, id: RecordId, query: IndicatorsQuery) -> Result<Option<IndicatorPage>, ServiceError> {
@@ -334,6 +284,16 @@ impl Service for NodeService {
         })
     }
 
+    async fn reach(&self, id: RecordId) -> Result<Reach, ServiceError> {
+        self.reach_of(id).await
+    }
+
+    async fn conflict_writers(&self, id: RecordId, clearance: Tlp) -> Result<ConflictWriters, ServiceError> {
+        self.read(move |inner| lists::conflict_writers(inner, id, clearance)).await
+    }
+}
+
+impl ClaimService for NodeService {
     async fn claim_alert(&self, id: RecordId, request: ClaimRequest) -> Result<Claim, ServiceError> {
         self.claim(id, request).await
     }
@@ -355,15 +315,15 @@ impl Service for NodeService {
     fn claims(&self, clearance: Tlp) -> Vec<ClaimedAlert> {
         self.inner.claims(clearance)
     }
+}
 
+impl ArchiveService for NodeService {
     fn archive(&self) -> Arc<dyn Archive> {
         self.inner.clone()
     }
+}
 
-    async fn reach(&self, id: RecordId) -> Result<Reach, ServiceError> {
-        self.reach_of(id).await
-    }
-
+impl HealthService for NodeService {
     async fn status(&self, caller: &Caller) -> Result<Status, ServiceError> {
         let mut status = self.report().await?;
         if caller.clearance() < Tlp::Red {
@@ -378,6 +338,22 @@ impl Service for NodeService {
         self.diagnose(caller.clearance()).await
     }
 
+    async fn logs(&self, query: LogsQuery) -> Result<Vec<LogHead>, ServiceError> {
+        self.log_heads(query).await
+    }
+
+    async fn readiness(&self) -> Readiness {
+        match self.report().await {
+            Ok(status) => {
+                let behind_seconds = status.behind.values().map(|behind| behind.seconds).max().unwrap_or(0);
+                Readiness { is_serving: true, behind_seconds }
+            }
+            Err(_) => Readiness { is_serving: false, behind_seconds: 0 },
+        }
+    }
+}
+
+impl MaintenanceService for NodeService {
     async fn reload(&self, _caller: &Caller) -> Result<ReloadResult, ServiceError> {
         let (reply, response) = oneshot::channel();
         self.inner.reloads.send(reply).await.map_err(|_| shutdown_error())?;
@@ -392,63 +368,11 @@ impl Service for NodeService {
             ServiceError::new(ServiceErrorKind::Conflict, format!("failed to write the snapshot: {error:#}"))
         })
     }
+}
 
-    async fn logs(&self, query: LogsQuery) -> Result<Vec<LogHead>, ServiceError> {
-        self.log_heads(query).await
-    }
-
-    fn identity(&self) -> Identity {
-        Identity { node: self.inner.name.clone(), member: self.inner.member }
-    }
-
-    async fn charter(&self) -> Result<CharterStatus, ServiceError> {
-        let trust = self.trust();
-        let current = trust.charter().current();
-        let member = |member: &CharterMember| MemberInfo {
-            code: member.code,
-            name: member.name.clone(),
-            role: member.role.as_str(),
-            sealing_key: hex::encode(trust.charter().sealing_key(member.code).unwrap_or(member.sealing)),
-            root_key: member.root.to_string(),
-        };
-        Ok(CharterStatus {
-            federation: current.federation.clone(),
-            epoch: current.epoch,
-            hash: hex::encode(trust.charter().hash()),
-            members: current.members.iter().map(member).collect(),
-            groups: current.groups.clone(),
-            founding_hash: hex::encode(trust.charter().founding_hash()),
-        })
-    }
-
-    async fn mesh(&self) -> Result<MeshStatus, ServiceError> {
-        self.mesh_status().await
-    }
-
-    async fn board(&self, query: ListQuery) -> Result<Page<ViewJson>, ServiceError> {
-        self.board_page(query).await
-    }
-
-    async fn duty(&self, caller: &Caller, since: Option<WallMs>) -> Result<DutyReport, ServiceError> {
-        self.duty_report(caller.clearance(), since).await
-    }
-
-    async fn conflict_writers(&self, id: RecordId, clearance: Tlp) -> Result<ConflictWriters, ServiceError> {
-        self.read(move |inner| lists::conflict_writers(inner, id, clearance)).await
-    }
-
-    async fn readiness(&self) -> Readiness {
-        match self.report().await {
-            Ok(status) => {
-                let behind_seconds = status.behind.values().map(|behind| behind.seconds).max().unwrap_or(0);
-                Readiness { is_serving: true, behind_seconds }
-            }
-            Err(_) => Readiness { is_serving: false, behind_seconds: 0 },
-        }
-    }
-
+impl LinkService for NodeService {
     async fn cut_links(&self, caller: &Caller, request: CutRequest) -> Result<(), ServiceError> {
-        let members = match request.target {
+        let members = match request.members {
             CutTarget::All => Vec::new(),
             CutTarget::Members(members) => members,
         };
@@ -470,7 +394,9 @@ impl Service for NodeService {
     async fn heal_links(&self, _caller: &Caller) -> Result<usize, ServiceError> {
         Ok(usize::from(self.inner.drills.heal()))
     }
+}
 
+impl BundleService for NodeService {
     async fn export_bundle(&self, caller: &Caller, request: BundleRequest) -> Result<BundleDownload, ServiceError> {
         // Records above TLP:GREEN remain sealed inside a bundle, so green clearance is sufficient.
         if caller.clearance() < Tlp::Green {

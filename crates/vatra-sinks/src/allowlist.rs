@@ -8,6 +8,7 @@ use lettre::message::Mailbox;
 use url::{Host, Url};
 use vatra_model::draft::DraftError;
 
+use crate::config::checked_url;
 use crate::config::{SinkConfig, SinkKind, host};
 
 /// One permitted destination.
@@ -104,34 +105,32 @@ fn effective_port(url: &Url) -> u16 {
     })
 }
 
-impl SinkConfig {
-    /// Checks that `allowed` permits the sink's receiver and, for e-mail, every recipient.
-    ///
-    /// Host names are compared as text. No name is resolved.
-    ///
-    /// # Errors
-    /// Fails with the field `url` or `to` if a destination is not permitted.
-    pub fn check_destinations(&self, allowed: &[Destination]) -> Result<(), DraftError> {
-        let forbidden = |field, destination: &str| {
-            let problem = format!("names {destination}, which is not in sinks.allow");
-            DraftError::new(field, problem, "add it to sinks.allow in node.toml on every node of the site")
-        };
-        let mut url = self.checked_url()?;
-        let default_port = match self.kind {
-            SinkKind::Syslog => Some(crate::syslog::PORT),
-            SinkKind::Nats => Some(4222),
-            SinkKind::Webhook | SinkKind::Email => None,
-        };
-        // Setting the port fails only for a URL without a host, which `checked_url` rejects.
-        let _ = url.set_port(url.port().or(default_port));
-        if !allowed.iter().any(|destination| destination.permits_host(&url)) {
-            return Err(forbidden("url", &self.receiver()));
-        }
-        let is_permitted = |to: &&String| {
-            to.parse().is_ok_and(|mailbox| allowed.iter().any(|destination| destination.permits_recipient(&mailbox)))
-        };
-        self.to.iter().find(|to| !is_permitted(to)).map_or(Ok(()), |to| Err(forbidden("to", to)))
+/// Checks that `allowed` permits the sink's receiver and, for e-mail, every recipient.
+///
+/// Host names are compared as text. No name is resolved.
+///
+/// # Errors
+/// Fails with the field `url` or `to` if a destination is not permitted.
+pub fn check_destinations(config: &SinkConfig, allowed: &[Destination]) -> Result<(), DraftError> {
+    let forbidden = |field, destination: &str| {
+        let problem = format!("names {destination}, which is not in sinks.allow");
+        DraftError::new(field, problem, "add it to sinks.allow in node.toml on every node of the site")
+    };
+    let mut url = checked_url(config)?;
+    let default_port = match config.kind {
+        SinkKind::Syslog => Some(crate::syslog::PORT),
+        SinkKind::Nats => Some(4222),
+        SinkKind::Webhook | SinkKind::Email => None,
+    };
+    // Setting the port fails only for a URL without a host, which `checked_url` rejects.
+    let _ = url.set_port(url.port().or(default_port));
+    if !allowed.iter().any(|destination| destination.permits_host(&url)) {
+        return Err(forbidden("url", &config.receiver()));
     }
+    let is_permitted = |to: &&String| {
+        to.parse().is_ok_and(|mailbox| allowed.iter().any(|destination| destination.permits_recipient(&mailbox)))
+    };
+    config.to.iter().find(|to| !is_permitted(to)).map_or(Ok(()), |to| Err(forbidden("to", to)))
 }
 
 #[cfg(test)]
@@ -145,7 +144,7 @@ mod tests {
         let allowed: Vec<Destination> = allowed.split_whitespace().map(|text| text.parse().unwrap()).collect();
         let config: SinkConfig =
             serde_json::from_value(json!({"kind": kind, "url": url, "tlp": "green", "to": to})).unwrap();
-        config.check_destinations(&allowed).err().map(|error| error.field)
+        check_destinations(&config, &allowed).err().map(|error| error.field)
     }
 
     #[test]

@@ -27,7 +27,7 @@ pub(crate) struct Endpoint {
 
 impl Endpoint {
     pub(crate) fn new(config: &SinkConfig) -> Result<Endpoint, DraftError> {
-        let url = config.checked_url()?;
+        let url = crate::config::checked_url(config)?;
         let tls = is_encrypted(&url).then(|| tls(config)).transpose()?.map(Arc::new);
         Ok(Endpoint { url, tls })
     }

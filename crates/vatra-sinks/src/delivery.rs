@@ -7,10 +7,10 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
+pub use vatra_api_types::Failure;
 use vatra_model::draft::DraftError;
 use vatra_model::schema::enums::Tlp;
 use vatra_model::{Position, RecordId, WallMs};
@@ -41,18 +41,6 @@ const BACKOFF_MIN: Duration = Duration::from_millis(250);
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
 /// Maximum length of a failure reason, in characters.
 const REASON_CHARS_MAX: usize = 100;
-
-/// A failed delivery.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Failure {
-    /// Time of the first failure.
-    pub since: WallMs,
-    /// Reason for the most recent failure.
-    pub reason: String,
-    /// For a dead letter that withdraws a record, such as a cancellation or an erasure, the type of that event.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub withdrawal: Option<String>,
-}
 
 /// The error state of a sink.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -48,6 +48,6 @@ mod nats;
 mod syslog;
 mod webhook;
 
-pub use allowlist::{Destination, ParseDestinationError};
+pub use allowlist::{Destination, ParseDestinationError, check_destinations};
 pub use config::{SinkConfig, SinkKind};
 pub use delivery::{DEAD_LETTERS_MAX, Failure, Progress, Report, Sink, SinkStopReason};

@@ -12,32 +12,14 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 use thiserror::Error;
 use vatra_model::change::RecordKind;
+pub use vatra_model::event::{FILTER_KEYS, FILTER_VALUE_BYTES_MAX};
 use vatra_model::exercise::Exercise;
 use vatra_model::schema::enums::{AlertKind, AlertStatus, Sector, Severity, Tlp};
 use vatra_model::view::Summary;
 use vatra_model::{Class, MemberCode};
 
-/// Names of the supported conditions.
-pub const FILTER_KEYS: [&str; 14] = [
-    "severity",
-    "min_severity",
-    "sector",
-    "owner",
-    "kind",
-    "status",
-    "class",
-    "tlp",
-    "record",
-    "text",
-    "external_id",
-    "awaiting",
-    "realm",
-    "exercise",
-];
 /// Maximum number of conditions in one filter.
 pub const FILTER_CONDITIONS_MAX: usize = 32;
-/// Maximum length of a condition's value, in bytes.
-pub const FILTER_VALUE_BYTES_MAX: usize = 512;
 
 /// Error returned for an invalid filter condition. [`FilterError::field`] names the condition to correct.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]

@@ -2,19 +2,23 @@
 //!
 //! Each submission has a `state` file, a `versions` file and, while it is pending, an `envelope` file.
 
-use std::fs::{self, DirBuilder, File};
-use std::io::{self, Write};
-use std::os::unix::fs::DirBuilderExt;
+use std::fs::{DirBuilder, File};
+use std::io::Write as _;
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
-use std::sync::{Mutex, PoisonError};
+use std::{fs, io};
 
-use super::{Submission, SubmissionState, now};
-use crate::{Problem, ServiceError, ServiceErrorKind};
+use parking_lot::Mutex;
+use vatra_api_types::{Problem, ServiceError, ServiceErrorKind, Submission, SubmissionState};
+
+use crate::inbox::now;
 
 /// Maximum number of pending submissions per token.
 const PENDING_MAX: usize = 200;
+
 /// Maximum total size of the pending submissions of one token, in bytes.
 const PENDING_BYTES_MAX: usize = 64 << 20;
+
 /// Retention time of decided submissions. TAXII recommends keeping a status for at least a day.
 const DECIDED_RETENTION_MS: u64 = 7 * 24 * 3_600_000;
 
@@ -39,7 +43,7 @@ impl InboxStorage {
     }
 
     /// Returns all submissions, oldest first.
-    pub(super) fn list(&self) -> Result<Vec<Submission>, Problem> {
+    pub(crate) fn list(&self) -> Result<Vec<Submission>, Problem> {
         let read = || -> io::Result<Vec<Submission>> {
             let mut all: Vec<Submission> = Vec::new();
             for entry in fs::read_dir(&self.path)? {
@@ -55,13 +59,13 @@ impl InboxStorage {
     }
 
     /// Reads the submission's file with the given extension.
-    pub(super) fn read(&self, submission: &Submission, extension: &str) -> Result<Vec<u8>, Problem> {
+    pub(crate) fn read(&self, submission: &Submission, extension: &str) -> Result<Vec<u8>, Problem> {
         fs::read(self.file(&submission.id, extension)).map_err(unavailable)
     }
 
     /// Stores a new submission and returns it. If one with the same id exists, returns that one unchanged.
-    pub(super) fn add(&self, new: Submission, envelope: &[u8], versions: &[u8]) -> Result<Submission, Problem> {
-        let _guard = self.write_lock.lock().unwrap_or_else(PoisonError::into_inner);
+    pub(crate) fn add(&self, new: Submission, envelope: &[u8], versions: &[u8]) -> Result<Submission, Problem> {
+        let _guard = self.write_lock.lock();
         let all = self.list()?;
         if let Some(existing) = all.iter().find(|existing| existing.id == new.id) {
             return Ok(existing.clone());
@@ -88,8 +92,8 @@ impl InboxStorage {
         Ok(new)
     }
 
-    pub(super) fn decide(&self, decided: &Submission) -> Result<(), Problem> {
-        let _guard = self.write_lock.lock().unwrap_or_else(PoisonError::into_inner);
+    pub(crate) fn decide(&self, decided: &Submission) -> Result<(), Problem> {
+        let _guard = self.write_lock.lock();
         self.write(decided, "state", serde_json::json!(decided).to_string().as_bytes())?;
         fs::remove_file(self.file(&decided.id, "envelope")).map_err(unavailable)
     }

@@ -1,47 +1,23 @@
 //! The existing alerts that a submission would change, and the permission to change them.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
-use schemars::JsonSchema;
-use serde::Serialize;
+use vatra_api_types::limits::PAGE_ITEMS_MAX;
+use vatra_api_types::{Problem, ServiceError, ServiceErrorKind, Submission, SubmissionTarget};
 use vatra_model::audience::check_addressable;
 use vatra_model::draft::DraftError;
-use vatra_model::schema::enums::{AlertStatus, Tlp};
+use vatra_model::schema::enums::Tlp;
 use vatra_model::view::AlertView;
-use vatra_model::{Audience, MemberCode, RecordId};
+use vatra_model::{Audience, MemberCode};
 use vatra_stream::Filter;
 
-use super::{InboxStorage, Submission};
-use crate::archive::blocking;
-use crate::limits::PAGE_ITEMS_MAX;
-use crate::{Api, AuditEvent, Caller, ListQuery, Problem, Service, ServiceError, ServiceErrorKind};
-
-/// An existing alert that releasing a submission would change.
-#[derive(Serialize, JsonSchema)]
-#[schemars(rename = "SubmissionTarget")]
-pub(super) struct Target {
-    /// Effect of the release: `update` or `cancel`.
-    action: &'static str,
-    /// Alert id.
-    pub(super) id: RecordId,
-    /// External id that the alert shares with the submitted object.
-    external_id: String,
-    /// Current title.
-    title: String,
-    /// Current status.
-    status: AlertStatus,
-    /// Current label. A release can raise it but not lower it.
-    pub(super) tlp: Tlp,
-    /// Label of the draft, which is green if the object has none. Null for a cancellation.
-    draft_tlp: Option<Tlp>,
-    /// Audience of the alert, which the release must repeat to update it. Null for the whole federation.
-    audience: Option<Audience>,
-    /// Reason why the submission may not change this alert. Null if it may.
-    refusal: Option<String>,
-}
+use crate::inbox::InboxStorage;
+use crate::response::filter_problem;
+use crate::service::{AuditEvent, Caller, ListQuery, Service, blocking};
 
 /// This member's alerts that have the external ids of a submission, whatever their label.
-pub(super) struct Targets {
+pub(crate) struct Targets {
     alerts: Vec<AlertView>,
     member: MemberCode,
     reviewer: Caller,
@@ -51,16 +27,17 @@ pub(super) struct Targets {
 }
 
 impl Targets {
-    pub(super) async fn find<S: Service>(
-        api: &Api<S>,
+    pub(crate) async fn find(
+        service: &impl Service,
+        storage: &Arc<InboxStorage>,
         reviewer: &Caller,
         submission: &Submission,
         external_ids: BTreeSet<&str>,
     ) -> Result<Targets, Problem> {
-        let mut earlier = blocking(api.shared.inbox.clone(), InboxStorage::list).await?;
+        let mut earlier = blocking(storage.clone(), InboxStorage::list).await?;
         earlier.retain(|other| other.by == submission.by);
-        let member = api.shared.service.identity().member;
-        let alerts = own_alerts(api, member, external_ids).await?;
+        let member = service.identity().member;
+        let alerts = own_alerts(service, member, external_ids).await?;
         Ok(Targets { alerts, member, reviewer: reviewer.clone(), submission: submission.clone(), earlier })
     }
 
@@ -70,11 +47,11 @@ impl Targets {
 
     /// Describes the alerts within the reviewer's clearance that an item would change. `draft_tlp` is `None` for a
     /// withdrawal.
-    pub(super) fn preview(&self, external_id: &str, draft_tlp: Option<Tlp>) -> Vec<Target> {
+    pub(crate) fn preview(&self, external_id: &str, draft_tlp: Option<Tlp>) -> Vec<SubmissionTarget> {
         let is_affected = |alert: &AlertView| draft_tlp.map_or(!alert.status.is_terminal(), |_| is_updatable(alert));
         let readable = self.with_id(external_id).filter(|alert| alert.tlp <= self.reviewer.clearance());
-        let describe = |alert: &AlertView| Target {
-            action: if draft_tlp.is_some() { "update" } else { "cancel" },
+        let describe = |alert: &AlertView| SubmissionTarget {
+            action: if draft_tlp.is_some() { "update" } else { "cancel" }.into(),
             id: alert.id,
             external_id: external_id.to_owned(),
             title: alert.title.clone(),
@@ -88,7 +65,7 @@ impl Targets {
     }
 
     /// Returns the alerts that a withdrawal applies to. Fails unless all active ones may be changed.
-    pub(super) fn to_cancel(&self, external_id: &str) -> Result<Vec<&AlertView>, ServiceError> {
+    pub(crate) fn to_cancel(&self, external_id: &str) -> Result<Vec<&AlertView>, ServiceError> {
         self.with_id(external_id)
             .filter(|alert| !alert.status.is_terminal())
             .try_for_each(|alert| self.check(alert))?;
@@ -96,7 +73,7 @@ impl Targets {
     }
 
     /// Returns the alert that a draft for `audience` would update, or `None` if it would create one.
-    pub(super) fn to_update(
+    pub(crate) fn to_update(
         &self,
         external_id: &str,
         audience: Option<&Audience>,
@@ -116,14 +93,14 @@ impl Targets {
     }
 
     /// Audits the label changes that a refused draft asked for.
-    pub(super) fn audit_refusal(&self, service: &impl Service, external_id: &str, to: Tlp) {
+    pub(crate) fn audit_refusal(&self, service: &impl Service, external_id: &str, to: Tlp) {
         for alert in self.with_id(external_id).filter(|alert| alert.tlp != to) {
             service.audit(AuditEvent::label_change(&self.reviewer, alert.id, alert.tlp, to, "forbidden"));
         }
     }
 
     /// Converts the result of an audience check into a refusal that names the submitting token.
-    pub(super) fn submitter_error(&self, error: DraftError) -> ServiceError {
+    pub(crate) fn submitter_error(&self, error: DraftError) -> ServiceError {
         let detail = format!("submitted by token {:?}: {} {}", self.submission.by, error.field, error.problem);
         ServiceError::new(ServiceErrorKind::NotCleared, detail).with_field(error.field).with_remedy(error.remedy)
     }
@@ -170,15 +147,15 @@ fn is_updatable(alert: &AlertView) -> bool {
 }
 
 /// Returns the alerts of `member` that have one of the given external ids, regardless of TLP label.
-async fn own_alerts<S: Service>(
-    api: &Api<S>,
+async fn own_alerts(
+    service: &impl Service,
     member: MemberCode,
     ids: BTreeSet<&str>,
 ) -> Result<Vec<AlertView>, Problem> {
     // Query by the longest common prefix of the sorted ids, then keep only exact matches.
     let [first, last] = [ids.first(), ids.last()].map(|id| id.copied().unwrap_or_default().chars());
     let common: String = first.zip(last).map_while(|(one, other)| (one == other).then_some(one)).chain(['*']).collect();
-    let filter = Filter::parse([("external_id", &*common), ("owner", member.as_str())])?;
+    let filter = Filter::parse([("external_id", &*common), ("owner", member.as_str())]).map_err(filter_problem)?;
     let mut query = ListQuery {
         filter,
         id: None,
@@ -192,7 +169,7 @@ async fn own_alerts<S: Service>(
     };
     let mut found = Vec::new();
     loop {
-        let page = api.shared.service.alerts(query.clone()).await?;
+        let page = service.alerts(query.clone()).await?;
         let alerts = page.items.iter().filter_map(|item| serde_json::from_slice::<AlertView>(&item.json).ok());
         found.extend(alerts.filter(|alert| alert.external_id.as_deref().is_some_and(|id| ids.contains(id))));
         query.before = page.next;

@@ -3,6 +3,17 @@ use std::collections::BTreeSet;
 
 use super::*;
 
+/// The console and the Python client derive their types from the file, and a review shows every change to the API.
+#[test]
+fn generated_reference_is_up_to_date() {
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/openapi.json");
+    let expected = format!("{:#}\n", document());
+    if std::env::var_os("VATRA_UPDATE_REFERENCE").is_some() {
+        std::fs::write(path, &expected).unwrap();
+    }
+    assert!(std::fs::read_to_string(path).unwrap() == expected, "{path} is out of date; run `make reference`");
+}
+
 #[test]
 fn document_matches_route_table_and_roles() {
     let document = document();

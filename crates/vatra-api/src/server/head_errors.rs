@@ -3,16 +3,16 @@
 //! These errors occur before routing. hyper responds to the first two with an empty body, so this module intercepts
 //! those responses and writes a problem document instead.
 
+use vatra_api_types::Problem;
+use vatra_api_types::limits::HEADER_BYTES_MAX;
+
+use crate::response::raw_problem_response;
+use axum::http::StatusCode;
+use bytes::{Buf, Bytes};
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
-
-use axum::http::StatusCode;
-use bytes::{Buf, Bytes};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-
-use crate::limits::HEADER_BYTES_MAX;
-use crate::problem::Problem;
 
 /// I/O wrapper that replaces hyper's empty error responses with problem documents.
 #[derive(Debug)]
@@ -36,7 +36,7 @@ impl<T> HeadErrorRewriter<T> {
     pub(super) fn timeout_response(&self) -> Option<Bytes> {
         let detail = "timed out waiting for the request line and headers";
         self.has_partial_request.then(|| {
-            Problem::new(StatusCode::REQUEST_TIMEOUT, "timeout", "Request timeout", detail).into_raw_response()
+            raw_problem_response(&Problem::new(StatusCode::REQUEST_TIMEOUT, "timeout", "Request timeout", detail))
         })
     }
 }
@@ -58,7 +58,7 @@ fn replacement_for(response: &[u8]) -> Option<Bytes> {
         b"431" => too_large(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, "request header section"),
         _ => return None,
     };
-    Some(problem.into_raw_response())
+    Some(raw_problem_response(&problem))
 }
 
 impl<T: AsyncWrite + Unpin> HeadErrorRewriter<T> {

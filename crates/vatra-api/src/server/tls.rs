@@ -2,18 +2,21 @@
 //!
 //! The PEM files are reloaded automatically when they change, so renewing a certificate needs no restart.
 
-use std::fs;
-use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use vatra_api_types::Problem;
 
+use crate::response::raw_problem_response;
+use parking_lot::{Mutex, MutexGuard};
 use rustls::crypto::ring;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
 use rustls::version::TLS13;
 use rustls::{RootCertStore, ServerConfig};
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 use thiserror::Error;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
@@ -24,12 +27,12 @@ use x509_cert::certificate::{CertificateInner, Raw};
 use x509_cert::der::Decode as _;
 use x509_cert::time::Time;
 
-use crate::problem::Problem;
-
 /// Minimum interval between checks for changed files. Checks run on demand, for example when a client connects.
 const FILE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+
 /// Content type of a TLS handshake record, the first byte that a TLS client sends (RFC 8446, section 5.1).
 const HANDSHAKE: u8 = 22;
+
 /// Maximum size of a PEM file, in bytes.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
@@ -130,7 +133,7 @@ impl Tls {
 
     /// Returns the state, checking the files first unless the last check was less than `max_age` ago.
     fn reload_if_stale(&self, max_age: Duration) -> MutexGuard<'_, TlsState> {
-        let mut current = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.state.lock();
         if current.checked_at.elapsed() < max_age {
             return current;
         }
@@ -161,7 +164,7 @@ impl Tls {
         stream.peek(&mut first).await.ok().filter(|bytes| *bytes == 1)?;
         if first != [HANDSHAKE] {
             let problem = Problem::bad_request("this port requires TLS: use https://");
-            let _best_effort = stream.write_all(&problem.into_raw_response()).await;
+            let _best_effort = stream.write_all(&raw_problem_response(&problem)).await;
             return None;
         }
         let config = tokio::task::spawn_blocking(move || self.server_config()).await.ok()??;

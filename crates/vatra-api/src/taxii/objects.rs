@@ -4,26 +4,27 @@
 //! `date_added` number them within the record. Objects shared between records appear on each page before the first
 //! object that references them.
 
-use std::collections::BTreeSet;
+use vatra_api_types::Problem;
 
+use super::query::{ObjectPosition, Query, version_of};
+use super::{STIX, taxii_response};
+use crate::service::{Archive, ArchiveEntry, ArchiveQuery, ExportedRecord};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use serde_json::json;
+use std::collections::BTreeSet;
 use uuid::Uuid;
 use vatra_formats::export::{Publisher, stix};
 use vatra_model::schema::enums::Tlp;
 use vatra_model::view::WallUs;
 use vatra_model::{Audience, RecordId, RecordKind, WallMs};
 
-use super::query::{ObjectPosition, Query, version_of};
-use super::{STIX, taxii_response};
-use crate::Problem;
-use crate::archive::{Archive, ArchiveEntry, ArchiveQuery, ExportedRecord};
-
 /// Number of archive entries selected per batch.
 const SELECT_BATCH_RECORDS: usize = 1_024;
+
 /// Size at which a page ends, in bytes. The page's last object may take it past this size.
 const PAGE_BYTES_MAX: usize = 4 << 20;
+
 /// The `date_added` of shared objects when they are requested by id: 2026-01-01.
 const SHARED_ADDED: WallMs = WallMs(1_767_225_600_000);
 

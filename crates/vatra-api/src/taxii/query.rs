@@ -1,16 +1,14 @@
 //! TAXII filter and pagination parameters (sections 3.4 and 3.5).
 
-use std::collections::BTreeSet;
+use vatra_api_types::Problem;
+use vatra_api_types::limits::PAGE_ITEMS_MAX;
 
+use crate::service::Archive;
 use serde_json::Value;
+use std::collections::BTreeSet;
 use vatra_model::WallMs;
 use vatra_model::view::WallUs;
 use vatra_stream::StoreId;
-
-use crate::Problem;
-use crate::archive::Archive;
-use crate::limits::PAGE_ITEMS_MAX;
-use crate::parameters::Parameters;
 
 /// Sort position of an object: the time of its record's last change, and its index among that record's objects.
 pub(super) type ObjectPosition = (WallMs, usize);
@@ -42,14 +40,18 @@ pub(super) fn version_of(object: &Value) -> &str {
 
 impl Query {
     /// Parses the query parameters. Unknown parameters are ignored, as section 3.4.1 requires.
-    pub(super) fn parse(mut parameters: Parameters, id: Option<&str>, store: StoreId) -> Result<Query, Problem> {
-        let time = |name: &str, text: &str| {
+    pub(super) fn parse(
+        mut parameters: vatra_api_types::Query,
+        id: Option<&str>,
+        store: StoreId,
+    ) -> Result<Query, Problem> {
+        let time = |name: &'static str, text: &str| {
             timestamp(text).ok_or_else(|| {
                 Problem::parameter(name, format!("{name} must be a timestamp such as 2026-12-17T22:00:00.000Z"))
             })
         };
-        let mut values = |name: &str| -> Result<Option<BTreeSet<String>>, Problem> {
-            let Some(text) = parameters.take(name)? else { return Ok(None) };
+        let mut values = |name: &'static str| -> Result<Option<BTreeSet<String>>, Problem> {
+            let Some(text) = parameters.take::<String>(name)? else { return Ok(None) };
             let set = BTreeSet::from_iter(text.split(',').map(str::to_owned));
             let has_duplicates = name == "match[version]"
                 && text.contains(',')
@@ -65,9 +67,11 @@ impl Query {
         let times = versions.iter().filter(|version| !matches!(version.as_str(), "first" | "last" | "all"));
         let times = times.map(|text| time("match[version]", text)).collect::<Result<Vec<_>, _>>()?;
         let mut query = Query {
-            added_after: parameters.take("added_after")?.map_or(Ok(WallUs(0)), |text| time("added_after", &text))?,
+            added_after: parameters
+                .take::<String>("added_after")?
+                .map_or(Ok(WallUs(0)), |text| time("added_after", &text))?,
             after: (WallMs(0), 0),
-            limit: match parameters.take_number("limit")? {
+            limit: match parameters.take::<u64>("limit")? {
                 Some(0) => return Err(Problem::parameter("limit", "limit must be at least 1")),
                 limit => limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX).min(PAGE_ITEMS_MAX),
             },
@@ -78,7 +82,7 @@ impl Query {
             wants_stix_2_1,
             store,
         };
-        if let Some(next) = parameters.take("next")? {
+        if let Some(next) = parameters.take::<String>("next")? {
             query
                 .resume_from(&next)
                 .ok_or_else(|| Problem::parameter("next", "invalid next: use the value from the previous page"))?;

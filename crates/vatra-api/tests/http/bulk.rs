@@ -4,8 +4,9 @@ use std::io::Write;
 use std::time::Duration;
 
 use serde_json::Value;
-use vatra_api::limits::{BULK_GROUP_LINES, BULK_LINE_BYTES_MAX, BULK_LINES_MAX};
-use vatra_api::{ApiConfig, Role};
+use vatra_api::ApiConfig;
+use vatra_api_types::Role;
+use vatra_api_types::limits::{BULK_GROUP_LINES, BULK_LINE_BYTES_MAX, BULK_LINES_MAX};
 
 use crate::client::{Client, alert};
 use crate::harness::{Server, TestConfig};

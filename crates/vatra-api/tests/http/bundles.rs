@@ -4,7 +4,8 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 
 use serde_json::{Value, json};
-use vatra_api::{ApiConfig, Role};
+use vatra_api::ApiConfig;
+use vatra_api_types::Role;
 
 use crate::client::Client;
 use crate::harness::{Server, TestConfig};

@@ -1,10 +1,15 @@
 //! OpenAPI conformance: every response that a test receives through `Client::send` is validated against the document.
+//! A successful one must also survive a round trip through its route's response type.
 
 use std::collections::HashMap;
-use std::sync::{Arc, LazyLock, Mutex, PoisonError};
+use std::sync::{Arc, LazyLock};
 
 use jsonschema::Validator;
+use parking_lot::Mutex;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
+use vatra_api_types::{Endpoint, Lines, Problem, Raw, routes};
 
 use crate::client::Response;
 use crate::harness::{Server, TestConfig};
@@ -43,8 +48,51 @@ pub(crate) fn check(method: &str, target: &str, actual: &Response) {
     for value in values {
         let errors: Vec<String> = validator.iter_errors(&value).map(|error| format!("{error:?}")).collect();
         assert!(errors.is_empty(), "{context} returned {value}, which violates the schema: {errors:#?}");
+        let id = operation["operationId"].as_str().unwrap();
+        let copy = if actual.status < 300 { round_trip(id, &value) } else { (&Typed::<Problem>(None)).copy(&value) };
+        assert_eq!(copy, value, "the response type of {context} loses data");
     }
 }
+
+/// Selects how a response of type `T` is converted to that type and back.
+struct Typed<T>(Option<T>);
+
+trait RoundTrip {
+    fn copy(&self, value: &Value) -> Value;
+}
+
+/// Method resolution reaches this implementation only if none of the others applies.
+impl<T: Serialize + DeserializeOwned> RoundTrip for &Typed<T> {
+    fn copy(&self, value: &Value) -> Value {
+        json!(T::deserialize(value).unwrap_or_else(|error| panic!("{error}: {value}")))
+    }
+}
+
+impl<T: Serialize + DeserializeOwned> RoundTrip for Typed<Lines<T>> {
+    fn copy(&self, value: &Value) -> Value {
+        (&Typed::<T>(None)).copy(value)
+    }
+}
+
+impl RoundTrip for Typed<Raw> {
+    fn copy(&self, value: &Value) -> Value {
+        value.clone()
+    }
+}
+
+macro_rules! round_trip {
+    ($($route:ident => $handler:path,)+) => {
+        #[allow(clippy::needless_borrow, reason = "the borrow is needed for some of the types")]
+        fn round_trip(operation_id: &str, value: &Value) -> Value {
+            $(if operation_id.eq_ignore_ascii_case(stringify!($route)) {
+                return (&Typed::<<routes::$route as Endpoint>::Response>(None)).copy(value);
+            })+
+            panic!("{operation_id} is not in the route table")
+        }
+    };
+}
+
+vatra_api_types::handlers!(round_trip);
 
 /// Looks up the OpenAPI operation for a request method and path.
 fn operation(method: &str, path: &str) -> Option<&'static Value> {
@@ -61,7 +109,7 @@ fn operation(method: &str, path: &str) -> Option<&'static Value> {
 }
 
 fn validator(schema: &Value) -> Arc<Validator> {
-    let mut validators = VALIDATORS.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut validators = VALIDATORS.lock();
     let build = || {
         let mut schema = schema.clone();
         schema["components"] = DOCUMENT["components"].clone();

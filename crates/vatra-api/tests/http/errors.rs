@@ -1,8 +1,9 @@
 //! Tests that every class of invalid input returns a problem naming its cause and changes nothing.
 
 use serde_json::json;
-use vatra_api::limits::BODY_BYTES_MAX;
-use vatra_api::{ApiConfig, CutTarget, Role};
+use vatra_api::ApiConfig;
+use vatra_api_types::limits::BODY_BYTES_MAX;
+use vatra_api_types::{CutTarget, Role};
 
 use crate::client::{Exchange, alert};
 use crate::harness::{Server, TestConfig};
@@ -190,7 +191,7 @@ fn cut_and_heal_requests_reach_service() {
     let operator = server.client(Role::Operator);
     let cut = json!({"members": "all", "seconds": 30, "reason": "drill"});
     assert_eq!(operator.json("POST", "/api/v1/links/cut", &cut).json(), cut);
-    assert_eq!(server.memory.cuts()[0].target, CutTarget::All);
+    assert_eq!(server.memory.cuts()[0].members, CutTarget::All);
     // Healing works with and without a body.
     assert_eq!(operator.send("POST", "/api/v1/links/heal", &[], b"").json(), json!({"healed": 1}));
     assert_eq!(operator.json("POST", "/api/v1/links/heal", &json!({})).json(), json!({"healed": 0}));

@@ -4,8 +4,9 @@ use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
 
 use serde_json::Value;
-use vatra_api::limits::PAGE_BYTES_MAX;
-use vatra_api::{ApiConfig, Role, ServerConfig};
+use vatra_api::{ApiConfig, ServerConfig};
+use vatra_api_types::Role;
+use vatra_api_types::limits::PAGE_BYTES_MAX;
 
 use crate::client::{Client, Exchange, alert};
 use crate::harness::{Server, TestConfig};

@@ -8,6 +8,7 @@ use prometheus_client::registry::Registry;
 use sha2::{Digest as _, Sha256};
 use tokio::sync::oneshot;
 use vatra_api::*;
+use vatra_api_types::*;
 use vatra_model::schema::enums::Tlp;
 use vatra_stream::{EventSource, Hub, HubConfig};
 

@@ -4,13 +4,15 @@ mod desk;
 mod outputs;
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use serde_json::{Value, json};
 use tokio::sync::watch;
 use vatra_api::*;
+use vatra_api_types::*;
 use vatra_model::draft::{AlertDraft, AlertPatch, ContactPatch, ResponseDraft};
 use vatra_model::schema::alert_elements::Indicator;
 use vatra_model::schema::enums::Tlp;
@@ -72,7 +74,7 @@ impl Memory {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     pub(crate) fn groups(&self) -> Vec<usize> {
@@ -235,7 +237,7 @@ impl EventSource for Memory {
 #[derive(Clone)]
 pub(crate) struct Node(pub(crate) Arc<Memory>);
 
-impl Service for Node {
+impl AlertService for Node {
     async fn create_alert(&self, caller: &Caller, alert: NewAlert, _: IfMatch) -> Result<Receipt, ServiceError> {
         self.create_alerts(caller, vec![alert]).await.remove(0)
     }
@@ -290,49 +292,12 @@ impl Service for Node {
         self.0.edit(id, json!({"status": status}), event_type)
     }
 
-    async fn create_contact(&self, _: &Caller, contact: NewContact) -> Result<Receipt, ServiceError> {
-        let name = contact.draft.external_id.clone().or(contact.nonce.map(hex::encode));
-        let mut fields = serde_json::to_value(&contact.draft).unwrap();
-        fields["record"] = "contact".into();
-        fields["tlp"] = json!(contact.draft.tlp.unwrap_or(Tlp::Green));
-        Ok(self.0.create(name, fields, EventType::ContactCreated))
-    }
-
-    async fn update_contact(
-        &self,
-        _: &Caller,
-        id: RecordId,
-        patch: ContactPatch,
-        _: IfMatch,
-    ) -> Result<Receipt, ServiceError> {
-        self.0.edit(id, serde_json::to_value(&patch).unwrap(), EventType::ContactUpdated)
-    }
-
-    async fn remove_contact(&self, _: &Caller, id: RecordId, _: IfMatch) -> Result<Receipt, ServiceError> {
-        self.0.edit(id, json!({"status": "left"}), EventType::ContactRemoved)
-    }
-
     async fn alert(&self, id: RecordId) -> Result<Option<ViewJson>, ServiceError> {
         Ok(self.0.get(id, "alert"))
     }
 
-    async fn contact(&self, id: RecordId) -> Result<Option<ViewJson>, ServiceError> {
-        Ok(self.0.get(id, "contact"))
-    }
-
     async fn alerts(&self, query: ListQuery) -> Result<Page<ViewJson>, ServiceError> {
         Ok(self.0.list(&query, "alert"))
-    }
-
-    async fn contacts(&self, query: ListQuery) -> Result<Page<ViewJson>, ServiceError> {
-        Ok(self.0.list(&query, "contact"))
-    }
-
-    async fn roster(&self, member: MemberCode, query: ListQuery) -> Result<Roster, ServiceError> {
-        if member.as_str() == "ZZ" {
-            return Err(ServiceError::new(ServiceErrorKind::NotFound, "the charter has no member ZZ"));
-        }
-        Ok(Roster { page: self.0.list(&query, "contact"), heard_at: Some(WallMs(5)) })
     }
 
     async fn indicators(&self, id: RecordId, query: IndicatorsQuery) -> Result<Option<IndicatorPage>, ServiceError> {
@@ -365,7 +330,7 @@ impl Service for Node {
                 log: LogId([9; 16]),
                 seq: Seq(event.position.0),
                 section: "core".to_owned(),
-                action: "edit",
+                action: "edit".into(),
                 ops: vec![HistoryOp::Set { field: "title".to_owned(), value: "x".into() }],
             })
             .collect();
@@ -376,6 +341,79 @@ impl Service for Node {
         Ok(Page { items, next, total })
     }
 
+    async fn preview_alert(&self, _: &Caller, _: AlertDraft) -> Result<Preview, ServiceError> {
+        Ok(Preview::default())
+    }
+
+    async fn readdress_alert(
+        &self,
+        caller: &Caller,
+        id: RecordId,
+        _: ReaddressRequest,
+        if_match: IfMatch,
+    ) -> Result<ReaddressResult, ServiceError> {
+        let receipt = self.close_alert(caller, id, CloseAction::Cancel, None, if_match).await?;
+        Ok(ReaddressResult { receipt, already_delivered_to: vec![member("PL")], left_out: Vec::new() })
+    }
+
+    async fn conflict_writers(&self, _: RecordId, _: Tlp) -> Result<ConflictWriters, ServiceError> {
+        Ok(ConflictWriters::new())
+    }
+
+    async fn reach(&self, id: RecordId) -> Result<Reach, ServiceError> {
+        let heard_at = Some(WallMs(5));
+        let members = vec![MemberReach {
+            member: member("UA"),
+            holds: true,
+            nodes: vec![origin().node],
+            heard_at,
+            delivery: Vec::new(),
+            reads: true,
+        }];
+        Ok(Reach { id, members })
+    }
+}
+
+impl ContactService for Node {
+    async fn create_contact(&self, _: &Caller, contact: NewContact) -> Result<Receipt, ServiceError> {
+        let name = contact.draft.external_id.clone().or(contact.nonce.map(hex::encode));
+        let mut fields = serde_json::to_value(&contact.draft).unwrap();
+        fields["record"] = "contact".into();
+        fields["tlp"] = json!(contact.draft.tlp.unwrap_or(Tlp::Green));
+        Ok(self.0.create(name, fields, EventType::ContactCreated))
+    }
+
+    async fn update_contact(
+        &self,
+        _: &Caller,
+        id: RecordId,
+        patch: ContactPatch,
+        _: IfMatch,
+    ) -> Result<Receipt, ServiceError> {
+        self.0.edit(id, serde_json::to_value(&patch).unwrap(), EventType::ContactUpdated)
+    }
+
+    async fn remove_contact(&self, _: &Caller, id: RecordId, _: IfMatch) -> Result<Receipt, ServiceError> {
+        self.0.edit(id, json!({"status": "left"}), EventType::ContactRemoved)
+    }
+
+    async fn contact(&self, id: RecordId) -> Result<Option<ViewJson>, ServiceError> {
+        Ok(self.0.get(id, "contact"))
+    }
+
+    async fn contacts(&self, query: ListQuery) -> Result<Page<ViewJson>, ServiceError> {
+        Ok(self.0.list(&query, "contact"))
+    }
+
+    async fn roster(&self, member: MemberCode, query: ListQuery) -> Result<Roster, ServiceError> {
+        if member.as_str() == "ZZ" {
+            return Err(ServiceError::new(ServiceErrorKind::NotFound, "the charter has no member ZZ"));
+        }
+        Ok(Roster { page: self.0.list(&query, "contact"), heard_at: Some(WallMs(5)) })
+    }
+}
+
+impl DeskService for Node {
     fn identity(&self) -> Identity {
         Identity { node: "kyiv-1".to_owned(), member: member("UA") }
     }
@@ -396,27 +434,14 @@ impl Service for Node {
         Ok(desk::duty(since))
     }
 
-    async fn preview_alert(&self, _: &Caller, _: AlertDraft) -> Result<Preview, ServiceError> {
-        Ok(Preview::default())
-    }
-
-    async fn readdress_alert(
-        &self,
-        caller: &Caller,
-        id: RecordId,
-        _: ReaddressRequest,
-        if_match: IfMatch,
-    ) -> Result<ReaddressResult, ServiceError> {
-        let receipt = self.close_alert(caller, id, CloseAction::Cancel, None, if_match).await?;
-        Ok(ReaddressResult { receipt, already_delivered_to: vec![member("PL")], left_out: Vec::new() })
-    }
-
     async fn audiences(&self, _: Tlp) -> Result<Vec<AudienceStatus>, ServiceError> {
         Ok(Vec::new())
     }
+}
 
+impl ClaimService for Node {
     async fn claim_alert(&self, _: RecordId, request: ClaimRequest) -> Result<Claim, ServiceError> {
-        let mut claim = self.0.claim.lock().unwrap();
+        let mut claim = self.0.claim.lock();
         match &*claim {
             Some(current) if current.by != request.by && request.takes_over != Some(current.token) => {
                 Err(ServiceError::new(ServiceErrorKind::Conflict, format!("claimed by {}", current.by)))
@@ -430,40 +455,27 @@ impl Service for Node {
     }
 
     async fn release_alert(&self, _: RecordId, token: u64) -> Result<(), ServiceError> {
-        let claim = self.0.claim.lock().unwrap().take_if(|claim| claim.token == token);
+        let claim = self.0.claim.lock().take_if(|claim| claim.token == token);
         claim.map(drop).ok_or_else(|| ServiceError::new(ServiceErrorKind::NotFound, "claim not found"))
     }
 
     fn claim_of(&self, _: RecordId) -> Option<Claim> {
-        self.0.claim.lock().unwrap().clone()
+        self.0.claim.lock().clone()
     }
 
     fn claims(&self, _: Tlp) -> Vec<ClaimedAlert> {
-        let claim = self.0.claim.lock().unwrap().clone();
+        let claim = self.0.claim.lock().clone();
         claim.into_iter().map(|claim| ClaimedAlert { alert: RecordId([0; 16]), claim }).collect()
     }
+}
 
+impl ArchiveService for Node {
     fn archive(&self) -> Arc<dyn Archive> {
         unreachable!("feeds are tested against real nodes")
     }
+}
 
-    async fn conflict_writers(&self, _: RecordId, _: Tlp) -> Result<ConflictWriters, ServiceError> {
-        Ok(ConflictWriters::new())
-    }
-
-    async fn reach(&self, id: RecordId) -> Result<Reach, ServiceError> {
-        let heard_at = Some(WallMs(5));
-        let members = vec![MemberReach {
-            member: member("UA"),
-            holds: true,
-            nodes: vec![origin().node],
-            heard_at,
-            delivery: Vec::new(),
-            reads: true,
-        }];
-        Ok(Reach { id, members })
-    }
-
+impl HealthService for Node {
     async fn status(&self, _: &Caller) -> Result<Status, ServiceError> {
         Ok(desk::status(&self.0))
     }
@@ -484,12 +496,20 @@ impl Service for Node {
     async fn readiness(&self) -> Readiness {
         Readiness { is_serving: true, behind_seconds: 2 }
     }
+}
 
+impl LinkService for Node {
     async fn cut_links(&self, _: &Caller, request: CutRequest) -> Result<(), ServiceError> {
         self.0.state().cuts.push(request);
         Ok(())
     }
 
+    async fn heal_links(&self, _: &Caller) -> Result<usize, ServiceError> {
+        Ok(std::mem::take(&mut self.0.state().cuts).len())
+    }
+}
+
+impl MaintenanceService for Node {
     async fn reload(&self, _: &Caller) -> Result<ReloadResult, ServiceError> {
         Ok(ReloadResult { changed: vec!["peer".to_owned()], ..ReloadResult::default() })
     }
@@ -497,11 +517,9 @@ impl Service for Node {
     async fn write_snapshot(&self) -> Result<(), ServiceError> {
         Ok(())
     }
+}
 
-    async fn heal_links(&self, _: &Caller) -> Result<usize, ServiceError> {
-        Ok(std::mem::take(&mut self.0.state().cuts).len())
-    }
-
+impl BundleService for Node {
     async fn export_bundle(&self, _: &Caller, request: BundleRequest) -> Result<BundleDownload, ServiceError> {
         if request.since.as_deref() == Some(b"foreign".as_slice()) {
             return Err(ServiceError::new(ServiceErrorKind::Invalid, "invalid receipt").with_field("since"));

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
-use vatra_api::{Access, ROUTES, Role, Route};
+use vatra_api_types::{Access, Role, Route, routes::ROUTES};
 
 use crate::harness::{Server, TestConfig};
 

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use vatra_api::Role;
+use vatra_api_types::Role;
 use vatra_formats::cloudevents::CloudEvent;
 use vatra_stream::HubConfig;
 

@@ -5,9 +5,10 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use tokio::sync::oneshot;
-use vatra_api::{
-    BundleCreator, BundleImportProgress, BundleImportResult, BundleProgressSender, BundleRejection, BundleStage,
-    BundleUpload, ServiceError, ServiceErrorKind,
+use vatra_api::{BundleProgressSender, BundleUpload};
+use vatra_api_types::{
+    BundleCreator, BundleImportProgress, BundleImportResult, BundleRejection, BundleStage, ServiceError,
+    ServiceErrorKind,
 };
 use vatra_bundle::{BundleId, BundleItem, BundleReader, Chunk, ImportCounts, ReadError, ReadLimits};
 use vatra_model::certificate::NodeCertificate;

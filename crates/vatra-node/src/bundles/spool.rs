@@ -8,10 +8,8 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
-use vatra_api::{
-    BundleImportProgress, BundleProgressSender, BundleStage, BundleUpload, ServiceError, ServiceErrorKind,
-    bundle_too_large,
-};
+use vatra_api::{BundleProgressSender, BundleUpload, bundle_too_large};
+use vatra_api_types::{BundleImportProgress, BundleStage, ServiceError, ServiceErrorKind};
 use vatra_seal::{SEALED_MAGIC, SealedReader, SealingKeys};
 use vatra_store::ReadOnlyReason;
 

@@ -81,7 +81,7 @@ impl Fixture {
         (entries, forks)
     }
 
-    async fn import(&self, file: Vec<u8>) -> Result<vatra_api::BundleImportResult, ServiceError> {
+    async fn import(&self, file: Vec<u8>) -> Result<vatra_api_types::BundleImportResult, ServiceError> {
         let (sender, pieces) = mpsc::channel(1);
         tokio::spawn(async move { sender.send(Ok(Bytes::from(file))).await });
         self.run_blocking(move |bundles| bundles.import(BundleUpload { chunks: pieces }, &watch::Sender::new(None)))

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use vatra_api::IssueSeverity::{Note, Warning};
+use vatra_api_types::IssueSeverity::{Note, Warning};
 
 use super::{Findings, finding};
 use crate::audit::AuditHealth;

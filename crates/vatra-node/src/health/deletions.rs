@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use vatra_api::IssueSeverity::{Critical, Warning};
-use vatra_api::{MissingEntries, OpenDeletions, SuspendedDeletion};
+use vatra_api_types::IssueSeverity::{Critical, Warning};
+use vatra_api_types::{MissingEntries, OpenDeletions, SuspendedDeletion};
 use vatra_model::MemberCode;
 use vatra_projection::origins::Origins;
 use vatra_replica::Trust;

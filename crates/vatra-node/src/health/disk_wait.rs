@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::histogram::Histogram;
-use vatra_api::{ServiceError, ServiceErrorKind};
+use vatra_api_types::{ServiceError, ServiceErrorKind};
 
 use crate::health::metrics::Metrics;
 

@@ -5,7 +5,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use vatra_api::{CutStatus, ForkStatus, MemberStatus, QuarantineStatus, QuarantinedOrigin};
+use vatra_api_types::{CutStatus, ForkStatus, MemberStatus, QuarantineStatus, QuarantinedOrigin};
 use vatra_model::certificate::NodeCertificate;
 use vatra_model::{Incarnation, LogId, MemberCode, NodeKey, RecordId, WallMs};
 use vatra_projection::incarnations::IncarnationInfo;
@@ -79,7 +79,7 @@ pub(crate) struct Facts {
     /// The storage quota and its usage.
     pub quota: super::QuotaFacts,
     /// The site's named subscriptions. Empty for a stopped node.
-    pub subscriptions: Vec<vatra_api::NamedSubscription>,
+    pub subscriptions: Vec<vatra_api_types::NamedSubscription>,
     /// Active drills.
     pub cuts: Vec<CutStatus>,
     /// Configuration warnings.

@@ -1,6 +1,6 @@
 //! Diagnostic rule for the fixed limits that a federation can approach as it ages.
 
-use vatra_api::IssueSeverity;
+use vatra_api_types::IssueSeverity;
 use vatra_model::charter::{CHARTER_BYTES_MAX, CHARTER_EPOCHS_MAX, Charter, GROUPS_MAX, OWN_REVOCATIONS_MAX};
 use vatra_model::erasure::RANGES_MAX;
 use vatra_model::limits::MEMBERS_MAX;

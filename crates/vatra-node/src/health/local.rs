@@ -1,7 +1,7 @@
 //! Diagnostic rules for the local node: store, disk, incarnations, queues and configuration.
 
-use vatra_api::IssueSeverity::{Critical, Note, Warning};
-use vatra_api::Reachability;
+use vatra_api_types::IssueSeverity::{Critical, Note, Warning};
+use vatra_api_types::Reachability;
 use vatra_model::WallMs;
 use vatra_model::charter::AdmitError;
 use vatra_model::limits::CLOCK_SKEW_FLAG_MS;

@@ -266,8 +266,16 @@ mod tests {
     use super::*;
 
     /// Prefixes of documented metrics that this test does not cover, such as those of the transport and the API.
-    const EXCLUDED_PREFIXES: [&str; 7] =
-        ["vatra_mesh_", "vatra_api_", "vatra_behind_", "vatra_member_", "vatra_finding", "vatra_build", "process_"];
+    const EXCLUDED_PREFIXES: [&str; 8] = [
+        "vatra_mesh_",
+        "vatra_link_transport",
+        "vatra_api_",
+        "vatra_behind_",
+        "vatra_member_",
+        "vatra_finding",
+        "vatra_build",
+        "process_",
+    ];
 
     #[test]
     fn known_label_values_are_initialised_to_zero() {

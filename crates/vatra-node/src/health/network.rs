@@ -1,7 +1,7 @@
 //! Diagnostic rules for this node's connectivity: isolation, links on the fallback transport, and listeners.
 
-use vatra_api::IssueSeverity::{Critical, Note, Warning};
-use vatra_api::{LinkStatus, LinkTransport, Reachability};
+use vatra_api_types::IssueSeverity::{Critical, Note, Warning};
+use vatra_api_types::{LinkStatus, LinkTransport, Reachability};
 use vatra_model::WallMs;
 
 use super::{Facts, FindingExt, Findings, finding};
@@ -62,8 +62,13 @@ fn check_isolation(facts: &Facts, findings: &mut Findings) {
     let since = others().filter_map(|member| member.since.or(facts.running_since)).max();
     if since.is_some_and(|since| facts.at.0.saturating_sub(since.0) >= ISOLATED_AFTER_MS) {
         let message = "this node cannot reach any other member; its alerts stay local, and it receives none";
-        let remedy = "pass on urgent alerts by telephone; check this host's uplink, firewall and DNS, using the errors in \
-             the member-unreachable findings";
+        // A peer's drill changes only the remedy, so that no other node can silence this finding.
+        let remedy = if others().all(|member| member.reason.as_ref().is_some_and(|reason| reason.contains("drill"))) {
+            "pass on urgent alerts by telephone; the other members report a link drill, so ask them when it ends"
+        } else {
+            "pass on urgent alerts by telephone; check this host's uplink, firewall and DNS, using the errors in the \
+             member-unreachable findings"
+        };
         findings.add(finding(Critical, "isolated", message, remedy).since(since));
     }
 }

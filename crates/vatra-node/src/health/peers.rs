@@ -3,8 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use vatra_api::IssueSeverity::{Critical, Note, Warning};
-use vatra_api::{Finding, ForkStatus, MemberStatus, NodeStatus, QuarantineStatus, Reachability};
+use vatra_api_types::IssueSeverity::{Critical, Note, Warning};
+use vatra_api_types::{Finding, ForkStatus, MemberStatus, NodeStatus, QuarantineStatus, Reachability};
 use vatra_model::certificate::NodeCertificate;
 use vatra_model::limits::CLOCK_SKEW_FLAG_MS;
 use vatra_model::{LogId, MemberCode};
@@ -273,7 +273,7 @@ fn check_quarantine(facts: &Facts, findings: &mut Findings) {
         by_member.entry(change.member).or_default().push(change);
     }
     for (member, changes) in by_member {
-        let reasons: BTreeSet<&str> = changes.iter().map(|change| change.reason).collect();
+        let reasons: BTreeSet<&str> = changes.iter().map(|change| &*change.reason).collect();
         let reasons: Vec<&str> = reasons.into_iter().collect();
         let last = changes.iter().map(|change| change.at).max();
         // Only the member that wrote the changes can fix the cause.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use vatra_api::IssueSeverity;
+use vatra_api_types::IssueSeverity;
 use vatra_model::MemberCode;
 use vatra_model::charter::{Quota, format_bytes};
 use vatra_replica::OriginUsage;
@@ -74,7 +74,7 @@ mod tests {
             let quota = Quota { member_bytes: 200, node_bytes: 100 };
             let mut findings = Findings::default();
             check(&QuotaFacts { quota, origins: (1..).zip(nodes).map(origin).collect() }, me, &mut findings);
-            let line = |found: vatra_api::Finding| {
+            let line = |found: vatra_api_types::Finding| {
                 format!("{:?} {} {}", found.severity, found.code, found.subject.expect("set"))
             };
             Vec::from_iter(findings.0.into_iter().map(line))

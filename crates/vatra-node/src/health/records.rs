@@ -1,7 +1,7 @@
 //! Diagnostic rule for records that will soon accept no more edits from this member.
 
-use vatra_api::Finding;
-use vatra_api::IssueSeverity::Note;
+use vatra_api_types::Finding;
+use vatra_api_types::IssueSeverity::Note;
 use vatra_model::limits::SECTION_WARNING_PERCENT;
 
 use super::{Facts, Findings, finding};

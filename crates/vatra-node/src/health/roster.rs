@@ -2,8 +2,8 @@
 //!
 //! These findings are notes: outdated details do not affect the node, and only the member itself can correct them.
 
-use vatra_api::Finding;
-use vatra_api::IssueSeverity::Note;
+use vatra_api_types::Finding;
+use vatra_api_types::IssueSeverity::Note;
 use vatra_model::{RecordId, WallMs};
 
 use super::{Facts, Findings, finding};

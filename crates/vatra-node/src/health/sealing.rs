@@ -1,6 +1,6 @@
 //! Diagnostic rules for a node's sealing keys.
 
-use vatra_api::IssueSeverity;
+use vatra_api_types::IssueSeverity;
 use vatra_model::MemberCode;
 use vatra_model::charter::Charter;
 

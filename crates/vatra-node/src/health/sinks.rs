@@ -1,6 +1,6 @@
 //! Diagnostic rules for subscriptions, sinks and the rest of the site's state.
 
-use vatra_api::{IssueSeverity, NamedSubscription};
+use vatra_api_types::{IssueSeverity, NamedSubscription};
 
 use super::{Facts, FindingExt, Findings, finding};
 

@@ -3,8 +3,8 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use vatra_api::IssueSeverity::{Critical, Note, Warning};
-use vatra_api::{Diagnosis, Finding, RunState};
+use vatra_api_types::IssueSeverity::{Critical, Note, Warning};
+use vatra_api_types::{Diagnosis, Finding, RunState};
 use vatra_store::{OpenError, StoreLock};
 
 use super::{
@@ -62,7 +62,7 @@ pub fn diagnose_offline(dir: &Path, api_error: Option<&str>) -> anyhow::Result<D
         findings.insert(0, stopped_finding(dir, api_error.is_none()));
     }
     let state = if is_locked { RunState::Running } else { RunState::Stopped };
-    Ok(Diagnosis::new((node, name, member), at, state, findings))
+    Ok(Diagnosis::new(node, name, member, at, state, findings))
 }
 
 /// Returns whether the store exists, waiting up to `timeout` for another process to release its lock.

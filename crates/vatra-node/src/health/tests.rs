@@ -1,6 +1,8 @@
 use std::path::PathBuf;
 
-use vatra_api::{CutStatus, ForkStatus, MemberStatus, NodeStatus, QuarantineStatus, Reachability, ReplicationLag};
+use vatra_api_types::{
+    CutStatus, ForkStatus, MemberStatus, NodeStatus, QuarantineStatus, Reachability, ReplicationLag,
+};
 use vatra_model::certificate::NodeCertificate;
 use vatra_model::charter::AdmitError;
 use vatra_model::{Incarnation, LogId, MemberCode, NodeKey, RecordId, Seq};
@@ -193,7 +195,7 @@ fn check(change: impl FnOnce(&mut Facts), expected: &[(IssueSeverity, &str)]) {
     change(&mut facts);
     let diagnosis = diagnose(&facts);
     let actual: Vec<(IssueSeverity, &str)> =
-        diagnosis.findings.iter().map(|actual| (actual.severity, actual.code)).collect();
+        diagnosis.findings.iter().map(|actual| (actual.severity, &*actual.code)).collect();
     assert_eq!(actual, expected, "{:#?}", diagnosis.findings);
     assert_eq!(diagnosis.healthy, expected.iter().all(|(severity, _)| *severity == IssueSeverity::Note));
     for finding in &diagnosis.findings {
@@ -352,7 +354,7 @@ fn node_that_reaches_no_member_is_critical_unless_drill_or_brief() {
         facts.members[0] = member("LT", node("lt-1", PEER, Reachability::Unreachable));
         facts.members[1] = member("PL", node("pl-1", NodeKey([3; 32]), Reachability::Unreachable));
         change(&mut facts);
-        diagnose(&facts).findings.iter().any(|found| (found.severity, found.code) == (Critical, "isolated"))
+        diagnose(&facts).findings.iter().any(|found| (found.severity, &*found.code) == (Critical, "isolated"))
     };
     assert!(is_isolated(&|_| ()));
     assert!(is_isolated(&|facts| facts.members.iter_mut().for_each(|member| member.since = None)));
@@ -403,7 +405,7 @@ fn shared_key_finding_names_both_addresses() {
         diagnose(&facts).findings.remove(0)
     };
     let (theirs, ours) = (shared(Some("PL/pl-1")), shared(None));
-    assert_eq!((theirs.severity, theirs.code, theirs.subject.as_deref()), (Warning, "twin", Some("PL/pl-1")));
+    assert_eq!((theirs.severity, &*theirs.code, theirs.subject.as_deref()), (Warning, "twin", Some("PL/pl-1")));
     let location = "at 10.0.0.3:4100 and 10.0.0.7:4100";
     assert!(theirs.message.contains("the key of PL/pl-1") && theirs.message.contains(location), "{}", theirs.message);
     assert!(ours.message.contains("the key of this node") && ours.message.contains(location), "{}", ours.message);
@@ -487,7 +489,7 @@ fn quarantined_changes_are_reported_per_member() {
         index: Some(0),
         member: code(member),
         node: PEER,
-        reason: "not_writer",
+        reason: "not_writer".into(),
         is_fault,
         at: ago(age),
     };

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::Context;
-use vatra_api::{LogStatement, StatementKind};
+use vatra_api_types::{LogStatement, StatementKind};
 use vatra_model::certificate::SignedCertificate;
 use vatra_model::charter::Cut;
 use vatra_model::erasure::{ChangeRef, HeldStatement, Statement};

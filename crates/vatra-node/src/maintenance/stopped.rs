@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use vatra_api::ForkStatus;
+use vatra_api_types::ForkStatus;
 use vatra_model::certificate::{NodeCertificate, SignedCertificate};
 use vatra_model::{MemberCode, NodeKey, WallMs};
 use vatra_projection::incarnations::{self, IncarnationInfo, IncarnationRequest};

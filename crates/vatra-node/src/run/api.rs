@@ -9,7 +9,8 @@ use prometheus_client::registry::Registry;
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
-use vatra_api::{Api, ApiConfig, ApiMetrics, Role, ServeError, ServerConfig, Tls, Token};
+use vatra_api::{Api, ApiConfig, ApiMetrics, ServeError, ServerConfig, Tls, Token};
+use vatra_api_types::Role;
 use vatra_stream::{Hub, HubConfig, Origin};
 
 use super::Node;

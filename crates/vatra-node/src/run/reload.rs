@@ -4,7 +4,8 @@ use std::sync::{Arc, PoisonError};
 
 use tokio::signal::unix::Signal;
 use tokio::sync::{mpsc, oneshot, watch};
-use vatra_api::{Api, ReloadResult, ServiceError, ServiceErrorKind};
+use vatra_api::Api;
+use vatra_api_types::{ReloadResult, ServiceError, ServiceErrorKind};
 use vatra_replica::Input;
 use vatra_stream::Hub;
 

@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::PoisonError;
 
-use vatra_api::{
-    Administration, AuditEvent, Caller, Deletion, Delivery, Erasure, ErasureReceipt, ExerciseStatus, IfMatch,
-    NodeReach, OpenDeletions, QuarantinedOrigin, Reachability, Role, ServiceError, ServiceErrorKind,
+use vatra_api::{Caller, ErasureService, ExerciseService, QuarantineService};
+use vatra_api_types::{
+    Deletion, Delivery, Erasure, ErasureReceipt, ExerciseStatus, IfMatch, NodeReach, OpenDeletions, QuarantinedOrigin,
+    Reachability, Role, ServiceError, ServiceErrorKind,
 };
 use vatra_model::draft::AlertDraft;
 use vatra_model::erasure::{ChangeRef, Statement};
@@ -132,7 +133,7 @@ fn erasure_receipt(member: MemberCode, nodes: Vec<NodeReach>) -> ErasureReceipt 
     }
 }
 
-impl Administration for NodeService {
+impl ErasureService for NodeService {
     async fn erase(&self, caller: &Caller, record: RecordId, reason: String) -> Result<(), ServiceError> {
         self.call_one(LocalOp::Erase { record, reason }, call_options(caller, IfMatch::default())).await.map(drop)
     }
@@ -184,7 +185,9 @@ impl Administration for NodeService {
             deletion,
         })
     }
+}
 
+impl ExerciseService for NodeService {
     async fn exercises(&self, clearance: Tlp) -> Result<Vec<ExerciseStatus>, ServiceError> {
         self.read(move |inner| {
             let listing = inner.shared.listing.read().unwrap_or_else(PoisonError::into_inner);
@@ -209,7 +212,9 @@ impl Administration for NodeService {
         })
         .await
     }
+}
 
+impl QuarantineService for NodeService {
     async fn quarantined(&self, caller: &Caller) -> Result<Vec<QuarantinedOrigin>, ServiceError> {
         self.list_quarantine(caller).await
     }
@@ -220,14 +225,6 @@ impl Administration for NodeService {
 
     async fn release_origin(&self, origin: &str) -> Result<(), ServiceError> {
         self.release_quarantine(origin).await
-    }
-
-    fn audit(&self, event: AuditEvent) {
-        self.inner.shared.audit.record(event);
-    }
-
-    async fn flush_audit(&self) {
-        self.inner.shared.audit.flush().await;
     }
 }
 

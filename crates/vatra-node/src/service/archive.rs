@@ -5,7 +5,8 @@ use std::sync::{PoisonError, RwLockReadGuard};
 
 use anyhow::Context;
 use serde_json::json;
-use vatra_api::{Archive, ArchiveEntry, ArchiveQuery, ExportedRecord, ServiceError};
+use vatra_api::{Archive, ArchiveEntry, ArchiveQuery, ExportedRecord};
+use vatra_api_types::ServiceError;
 use vatra_formats::export::{History, Publisher};
 use vatra_model::exercise::Exercise;
 use vatra_model::part::{PartName, part_id};

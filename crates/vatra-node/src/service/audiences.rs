@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::PoisonError;
 
-use vatra_api::{
-    AudienceStatus, Caller, IfMatch, Preview, PreviewReader, Reachability, ReaddressRequest, ReaddressResult, Role,
+use vatra_api::Caller;
+use vatra_api_types::{
+    AudienceStatus, IfMatch, Preview, PreviewReader, Reachability, ReaddressRequest, ReaddressResult, Role,
     ServiceError, ServiceErrorKind,
 };
 use vatra_model::audience::check_addressable;
@@ -68,7 +69,7 @@ impl NodeService {
         let readers = members.iter().filter(|member| reads(member.code)).map(|member| PreviewReader {
             code: member.code,
             name: member.name.clone(),
-            role: member.role.as_str(),
+            role: member.role.as_str().into(),
             reachable: statuses
                 .iter()
                 .any(|status| status.member == member.code && status.reachability != Reachability::Unreachable),

@@ -5,7 +5,8 @@ use std::net::IpAddr;
 use std::ops::Range;
 use std::sync::PoisonError;
 
-use vatra_api::{AuditClass, AuditEvent, Auditing, Caller, ServiceError, is_restricted};
+use vatra_api::{AuditClass, AuditEvent, AuditService, Caller, is_restricted};
+use vatra_api_types::ServiceError;
 use vatra_model::view::Summary;
 use vatra_model::{LogId, Position, RecordId};
 use vatra_store::PAGE_ROWS_MAX;
@@ -13,7 +14,15 @@ use vatra_store::PAGE_ROWS_MAX;
 use super::NodeService;
 use crate::audit::{Disclosure, Reads};
 
-impl Auditing for NodeService {
+impl AuditService for NodeService {
+    fn audit(&self, event: AuditEvent) {
+        self.inner.shared.audit.record(event);
+    }
+
+    async fn flush_audit(&self) {
+        self.inner.shared.audit.flush().await;
+    }
+
     fn audit_request(&self, event: AuditEvent, class: AuditClass, source: Option<IpAddr>) {
         self.inner.shared.audit.record_request(event, class, source);
     }

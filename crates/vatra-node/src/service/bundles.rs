@@ -1,9 +1,8 @@
 //! Bundle operations of the API. They run on blocking threads, because they wait for the disk and the driver.
 
 use tokio::sync::mpsc;
-use vatra_api::{
-    BundleDownload, BundleImportResult, BundleProgressSender, BundleRequest, BundleUpload, Caller, ServiceError,
-};
+use vatra_api::{BundleDownload, BundleProgressSender, BundleRequest, BundleUpload, Caller};
+use vatra_api_types::{BundleImportResult, ServiceError};
 
 use super::{NodeService, shutdown_error};
 use crate::bundles::Bundles;

@@ -1,7 +1,8 @@
 //! Collection of diagnostic facts from a running node.
 
 use prometheus_client::metrics::counter::Counter;
-use vatra_api::{Diagnosis, ServiceError, Subscriptions};
+use vatra_api::SubscriptionService;
+use vatra_api_types::{Diagnosis, ServiceError};
 use vatra_model::schema::enums::Tlp;
 use vatra_model::{Incarnation, LogId, NodeKey, Seq, WallMs};
 use vatra_projection::entry_codec::unpack_header;

@@ -3,11 +3,15 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use vatra_api::{Caller, DeskService};
+use vatra_api_types::{AudienceStatus, CharterStatus, Identity, MemberInfo};
+use vatra_model::charter::CharterMember;
 
-use vatra_api::limits::DUTY_ALERTS_MAX;
-use vatra_api::{
-    AlertProgress, Claim, DutyAlert, DutyReport, ListQuery, MemberProgress, MeshLink, MeshNode, MeshStatus, OnCall,
-    Page, Reachability, ServiceError, ViewJson,
+use vatra_api::{ListQuery, Page, ViewJson};
+use vatra_api_types::limits::DUTY_ALERTS_MAX;
+use vatra_api_types::{
+    AlertProgress, Claim, DutyAlert, DutyReport, MemberProgress, MeshLink, MeshNode, MeshStatus, OnCall, Reachability,
+    ServiceError,
 };
 use vatra_model::schema::contact_elements::Phone;
 use vatra_model::schema::enums::{AlertStatus, ContactRole, PhoneUsage, Tlp};
@@ -52,6 +56,48 @@ struct MemberFrontiers {
     own: MemberCode,
     trust: Arc<Trust>,
     origins: Arc<Origins>,
+}
+
+impl DeskService for NodeService {
+    async fn audiences(&self, clearance: Tlp) -> Result<Vec<AudienceStatus>, ServiceError> {
+        self.read(move |inner| super::audiences::totals(inner, clearance)).await
+    }
+
+    fn identity(&self) -> Identity {
+        Identity { node: self.inner.name.clone(), member: self.inner.member }
+    }
+
+    async fn charter(&self) -> Result<CharterStatus, ServiceError> {
+        let trust = self.trust();
+        let current = trust.charter().current();
+        let member = |member: &CharterMember| MemberInfo {
+            code: member.code,
+            name: member.name.clone(),
+            role: member.role.as_str().into(),
+            sealing_key: hex::encode(trust.charter().sealing_key(member.code).unwrap_or(member.sealing)),
+            root_key: member.root.to_string(),
+        };
+        Ok(CharterStatus {
+            federation: current.federation.clone(),
+            epoch: current.epoch,
+            hash: hex::encode(trust.charter().hash()),
+            members: current.members.iter().map(member).collect(),
+            groups: current.groups.clone(),
+            founding_hash: hex::encode(trust.charter().founding_hash()),
+        })
+    }
+
+    async fn mesh(&self) -> Result<MeshStatus, ServiceError> {
+        self.mesh_status().await
+    }
+
+    async fn board(&self, query: ListQuery) -> Result<Page<ViewJson>, ServiceError> {
+        self.board_page(query).await
+    }
+
+    async fn duty(&self, caller: &Caller, since: Option<WallMs>) -> Result<DutyReport, ServiceError> {
+        self.duty_report(caller.clearance(), since).await
+    }
 }
 
 impl NodeService {
@@ -124,7 +170,8 @@ impl NodeService {
             Cost::Metered => "metered",
         };
         let links = frontiers.links.into_iter();
-        let links = links.map(|(from, to, rtt_ms, class)| MeshLink { from, to, rtt_ms, cost: cost(class) }).collect();
+        let links =
+            links.map(|(from, to, rtt_ms, class)| MeshLink { from, to, rtt_ms, cost: cost(class).into() }).collect();
         Ok(MeshStatus { nodes, links })
     }
 

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use vatra_api::limits::PAGE_BYTES_MAX;
-use vatra_api::{IndicatorCursor, IndicatorPage, IndicatorsQuery};
+use vatra_api::IndicatorsQuery;
+use vatra_api_types::limits::PAGE_BYTES_MAX;
+use vatra_api_types::{IndicatorCursor, IndicatorPage};
 use vatra_model::part::PartRef;
 use vatra_model::schema::alert_elements::{Indicator, write_element};
 use vatra_model::view::View;

@@ -2,7 +2,8 @@
 
 use std::sync::PoisonError;
 
-use vatra_api::{Administration, AuditEvent, Caller, IfMatch, Receipt, ServiceError, ServiceErrorKind};
+use vatra_api::{AuditEvent, AuditService as _, Caller};
+use vatra_api_types::{IfMatch, Receipt, ServiceError, ServiceErrorKind};
 use vatra_model::audience::FEDERATION;
 use vatra_model::change::TLP;
 use vatra_model::schema::enums::Tlp;

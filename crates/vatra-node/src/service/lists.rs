@@ -6,8 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, PoisonError, RwLock};
 
 use anyhow::Context;
-use vatra_api::limits::PAGE_ITEMS_MAX;
-use vatra_api::{ConflictWriters, ConflictingValue, HistoryItem, HistoryOp, HistoryQuery, ListQuery, Page, ViewJson};
+use vatra_api::{HistoryQuery, ListQuery, Page, ViewJson};
+use vatra_api_types::limits::PAGE_ITEMS_MAX;
+use vatra_api_types::{ConflictWriters, ConflictingValue, HistoryItem, HistoryOp};
 use vatra_model::schema::enums::Tlp;
 use vatra_model::view::{Scalar, View};
 use vatra_model::{Change, Position, RecordId, RecordKind, SectionId};
@@ -321,7 +322,7 @@ pub(crate) fn history_page(
                 Some(part) => format!("part({}.{})", part.owner, part.number),
                 None => HistoryItem::section_name(section),
             },
-            action,
+            action: action.into(),
             ops: ops.iter().map(HistoryOp::from).collect(),
         });
     }

@@ -5,7 +5,7 @@ use std::sync::{Arc, PoisonError};
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use vatra_api::{
+use vatra_api_types::{
     ForkStatus, LinkState, LinkStatus, MemberStatus, NodeStatus, QuarantineStatus, Reachability, ReplicationLag,
 };
 use vatra_model::{MemberCode, NodeKey, WallMs};
@@ -97,7 +97,7 @@ impl NodeService {
             index: (change.index != WHOLE_ENTRY).then_some(change.index),
             member: change.member,
             node: change.node,
-            reason: change.reason.name(),
+            reason: change.reason.name().into(),
             is_fault: change.reason.is_bug(),
             at: change.at,
         });

@@ -3,7 +3,8 @@
 use std::cmp::Reverse;
 use std::sync::PoisonError;
 
-use vatra_api::{Caller, QuarantinedOrigin as OriginStatus, ServiceError, ServiceErrorKind};
+use vatra_api::Caller;
+use vatra_api_types::{QuarantinedOrigin as OriginStatus, ServiceError, ServiceErrorKind};
 use vatra_replica::Trust;
 use vatra_site::{QUARANTINE_LOGS_MAX, QUARANTINES_MAX, QuarantineRule, QuarantinedOrigin};
 

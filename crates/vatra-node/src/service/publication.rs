@@ -3,10 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::PoisonError;
 
-use vatra_api::{
-    Administration, AuditEvent, Caller, ExerciseStatus, IfMatch, NewAlert, OnExisting, Receipt, ServiceError,
-    ServiceErrorKind,
-};
+use vatra_api::{AuditEvent, AuditService as _, Caller, NewAlert, OnExisting};
+use vatra_api_types::{ExerciseStatus, IfMatch, Receipt, ServiceError, ServiceErrorKind};
 use vatra_model::change::{Create, IdSource, Source as ChangeSource, record_id};
 use vatra_model::draft::AlertCreates;
 use vatra_model::schema::enums::Tlp;

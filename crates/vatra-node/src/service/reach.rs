@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use vatra_api::{Delivery, MemberReach, NodeReach, NodeStatus, Reach, Reachability, ServiceError, ServiceErrorKind};
+use vatra_api_types::{
+    Delivery, MemberReach, NodeReach, NodeStatus, Reach, Reachability, ServiceError, ServiceErrorKind,
+};
 use vatra_model::{KeyId, LogId, NodeKey, RecordId, Seq};
 use vatra_projection::views::SourceEntry;
 use vatra_replica::Reach as LogReach;

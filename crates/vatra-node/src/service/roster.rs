@@ -1,13 +1,19 @@
-//! Roster queries for the doctor's contact rules and for the duty report.
+//! Operations on contacts, and roster queries for the doctor's contact rules and for the duty report.
 
+use super::audiences::{call_options, check_clearance};
+use crate::core::local::LocalOp;
 use std::collections::HashMap;
 use std::sync::PoisonError;
+use vatra_api::{Caller, ContactService, ListQuery, NewContact, Page, Roster, ViewJson};
+use vatra_api_types::{IfMatch, Receipt, ServiceError, ServiceErrorKind};
+use vatra_model::RecordId;
+use vatra_model::draft::ContactPatch;
 
 use vatra_model::schema::enums::{ContactStatus, Tlp};
 use vatra_model::view::{ContactView, View};
 use vatra_model::{MemberCode, RecordKind};
 
-use super::Inner;
+use super::{Inner, NodeService, lists, nonce};
 use crate::health::RosterContact;
 
 /// Maximum number of contacts examined per member, newest first. This exceeds the size of any realistic roster.
@@ -52,4 +58,52 @@ pub(super) fn views(inner: &Inner, clearance: Tlp, owner: Option<MemberCode>) ->
         }
     }
     Ok(contacts)
+}
+impl ContactService for NodeService {
+    async fn create_contact(&self, caller: &Caller, mut contact: NewContact) -> Result<Receipt, ServiceError> {
+        check_clearance(caller, Some(&contact.draft.tlp.unwrap_or(Tlp::Green)))?;
+        self.resolve_audience(caller, &mut contact.draft.audience)?;
+        let class = contact.draft.class();
+        let nonce = nonce(contact.nonce)?;
+        let create = contact.draft.into_create(self.inner.member, nonce)?;
+        let options = call_options(caller, IfMatch::default());
+        self.call_one(LocalOp::Create { create: Box::new(create), parts: Vec::new(), class }, options).await
+    }
+
+    async fn update_contact(
+        &self,
+        caller: &Caller,
+        id: RecordId,
+        patch: ContactPatch,
+        if_match: IfMatch,
+    ) -> Result<Receipt, ServiceError> {
+        let tlp = patch.tlp.as_new().copied();
+        self.patch(caller, LocalOp::PatchContact { record: id, patch: Box::new(patch) }, tlp, if_match).await
+    }
+
+    async fn remove_contact(&self, caller: &Caller, id: RecordId, if_match: IfMatch) -> Result<Receipt, ServiceError> {
+        let patch = Box::new(ContactPatch::left());
+        self.call_one(LocalOp::PatchContact { record: id, patch }, call_options(caller, if_match)).await
+    }
+
+    async fn contact(&self, id: RecordId) -> Result<Option<ViewJson>, ServiceError> {
+        self.view(id, RecordKind::Contact).await
+    }
+
+    async fn contacts(&self, query: ListQuery) -> Result<Page<ViewJson>, ServiceError> {
+        self.read(move |inner| lists::records(inner, RecordKind::Contact, &query)).await
+    }
+
+    async fn roster(&self, member: MemberCode, query: ListQuery) -> Result<Roster, ServiceError> {
+        let trust = self.inner.shared.trust.read().unwrap_or_else(PoisonError::into_inner).clone();
+        if trust.charter().current().member(member).is_none() {
+            return Err(ServiceError::new(
+                ServiceErrorKind::NotFound,
+                format!("{member} is not a member of this federation"),
+            ));
+        }
+        let last_seen = self.query_last_seen(member).await?;
+        let page = self.read(move |inner| lists::records(inner, RecordKind::Contact, &query)).await?;
+        Ok(Roster { page, heard_at: last_seen })
+    }
 }

@@ -1,9 +1,8 @@
 //! Authorisation of changes to sinks, and their status. `site::sink_trust` explains why a node that bypasses these
 //! checks still cannot make another node deliver sealed records.
 
-use vatra_api::{
-    AuditEvent, Caller, Role, ServiceError, ServiceErrorKind, SinkCreator, SinkStatus, SubscriptionAction,
-};
+use vatra_api::{AuditEvent, Caller, SubscriptionAction};
+use vatra_api_types::{Role, ServiceError, ServiceErrorKind, SinkCreator, SinkStatus};
 use vatra_model::schema::enums::Tlp;
 use vatra_sinks::{Failure, Report, SinkConfig};
 use vatra_site::{Deliverer, Subscription};
@@ -44,7 +43,7 @@ impl NodeService {
             return Err(forbidden(detail).with_field("sink").with_remedy("install the key with `vatra node key add`"));
         }
         let allowed = authority.config.allowed_destinations.as_deref();
-        allowed.map_or(Ok(()), |allowed| config.check_destinations(allowed)).map_err(|error| {
+        allowed.map_or(Ok(()), |allowed| vatra_sinks::check_destinations(config, allowed)).map_err(|error| {
             forbidden(format!("{} {}", error.field, error.problem)).with_field(error.field).with_remedy(error.remedy)
         })
     }

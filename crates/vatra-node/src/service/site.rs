@@ -2,7 +2,8 @@
 
 use std::sync::PoisonError;
 
-use vatra_api::{Claim, ClaimRequest, ClaimedAlert, ServiceError, ServiceErrorKind, SiteGroup, SiteMember};
+use vatra_api::ClaimRequest;
+use vatra_api_types::{Claim, ClaimedAlert, ServiceError, ServiceErrorKind, SiteGroup, SiteMember};
 use vatra_model::schema::enums::Tlp;
 use vatra_model::{RecordId, WallMs};
 use vatra_site::{CLAIM_MS, Command, NoMajority, Outcome, TimeBounds};

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::PoisonError;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use vatra_api::{
+use vatra_api_types::{
     CutStatus, FrontierStatus, IncarnationStatus, LinkState, LinkStatus, LinkTransport, ReplicationLag, ServiceError,
     Status, StoreState, StoreStatus,
 };

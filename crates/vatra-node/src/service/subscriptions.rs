@@ -3,10 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::{MutexGuard, PoisonError};
 
-use vatra_api::{
-    AuditEvent, Caller, NamedSubscription, OpenedSubscription, ServiceError, ServiceErrorKind, SubscriptionAction,
-    SubscriptionRequest, Subscriptions,
-};
+use vatra_api::{AuditEvent, Caller, OpenedSubscription, SubscriptionAction, SubscriptionService};
+use vatra_api_types::{NamedSubscription, ServiceError, ServiceErrorKind, SubscriptionRequest};
 use vatra_model::{Position, WallMs};
 use vatra_sinks::Report;
 use vatra_site::{Command, Outcome, SETTINGS_BYTES_MAX, SUBSCRIPTIONS_MAX, StreamPosition, Subscription, Version};
@@ -39,7 +37,7 @@ pub(super) fn successor(known: Option<&Subscription>, version: Version, place: &
     Subscription { version, acknowledgements: 0, ..known.cloned().unwrap_or_else(new) }
 }
 
-impl Subscriptions for NodeService {
+impl SubscriptionService for NodeService {
     fn subscriptions(&self) -> Vec<NamedSubscription> {
         let all = self.inner.shared.site.read(|state| state.subscriptions.clone());
         all.iter().map(|(name, subscription)| self.describe(name, subscription)).collect()

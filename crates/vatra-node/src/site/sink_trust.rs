@@ -322,7 +322,9 @@ impl SinkAuthority {
             return Some("it was written with a sealing key that has been replaced".to_owned());
         }
         let allowed = self.config.allowed_destinations.as_ref()?;
-        opened.config().check_destinations(allowed).err().map(|error| format!("{} {}", error.field, error.problem))
+        vatra_sinks::check_destinations(opened.config(), allowed)
+            .err()
+            .map(|error| format!("{} {}", error.field, error.problem))
     }
 }
 

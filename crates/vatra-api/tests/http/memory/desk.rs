@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use sha2::{Digest as _, Sha256};
 use vatra_api::*;
+use vatra_api_types::*;
 use vatra_model::schema::enums::Tlp;
 use vatra_model::view::{Digest, with_field};
 use vatra_model::{Incarnation, NodeKey, WallMs};
@@ -14,7 +15,7 @@ pub(super) fn charter() -> CharterStatus {
     let ua = MemberInfo {
         code: member("UA"),
         name: "Ukraine, CERT-UA".to_owned(),
-        role: "member",
+        role: "member".into(),
         sealing_key: "ef".repeat(32),
         root_key: "ab".repeat(32),
     };
@@ -38,7 +39,7 @@ pub(super) fn mesh() -> MeshStatus {
         heard_at: Some(WallMs(5)),
         lacks: Some(0),
     };
-    let link = MeshLink { from: origin().node, to: NodeKey([2; 32]), rtt_ms: 31, cost: "wan" };
+    let link = MeshLink { from: origin().node, to: NodeKey([2; 32]), rtt_ms: 31, cost: "wan".into() };
     MeshStatus { nodes: vec![node], links: vec![link] }
 }
 
@@ -93,7 +94,7 @@ pub(super) fn status(memory: &Memory) -> Status {
         contacts: 0,
         position: *memory.durable.borrow(),
         links: vec![LinkStatus {
-            transport: Some(vatra_api::LinkTransport::Quic),
+            transport: Some(vatra_api_types::LinkTransport::Quic),
             proxied: false,
             route_failure: None,
             node: NodeKey([2; 32]),
@@ -144,14 +145,14 @@ pub(super) fn diagnosis() -> Diagnosis {
         since: None,
         records: Vec::new(),
     };
-    let findings = vec![finding(IssueSeverity::Note, "small"), finding(IssueSeverity::Critical, "grave")];
+    let findings = vec![finding(IssueSeverity::Note, "small".into()), finding(IssueSeverity::Critical, "grave".into())];
     let node = (origin().node, "kyiv-1".to_owned(), member("UA"));
-    Diagnosis::new(node, WallMs(5), RunState::Running, findings)
+    Diagnosis::new(node.0, node.1, node.2, WallMs(5), RunState::Running, findings)
 }
 
 /// Returns the head of a log with two entries, which reports the entry `seq`.
-pub(super) fn log_head(log: vatra_model::LogId, seq: vatra_model::Seq) -> vatra_api::LogHead {
-    vatra_api::LogHead {
+pub(super) fn log_head(log: vatra_model::LogId, seq: vatra_model::Seq) -> vatra_api_types::LogHead {
+    vatra_api_types::LogHead {
         log,
         node: super::origin().node,
         name: "kyiv-1".to_owned(),
@@ -159,7 +160,7 @@ pub(super) fn log_head(log: vatra_model::LogId, seq: vatra_model::Seq) -> vatra_
         certificate: String::new(),
         incarnation: Incarnation(255),
         entries: 2,
-        last: Some(vatra_api::LogEntry { seq, hash: vatra_model::EntryHash([6; 32]) }),
+        last: Some(vatra_api_types::LogEntry { seq, hash: vatra_model::EntryHash([6; 32]) }),
         ended: None,
         last_stray: None,
         statements: Vec::new(),

@@ -1,7 +1,9 @@
 //! Stub subscription and administration operations. The fake node does not belong to a site.
 
 use vatra_api::*;
-use vatra_api::{Administration, AuditEvent, Deletion, Erasure, ExerciseStatus, OpenDeletions};
+use vatra_api::{AuditEvent, AuditService, ErasureService, ExerciseService, QuarantineService, SubscriptionService};
+use vatra_api_types::*;
+use vatra_api_types::{Deletion, Erasure, ExerciseStatus, OpenDeletions};
 use vatra_model::RecordId;
 use vatra_model::schema::enums::Tlp;
 use vatra_model::view::{Summary, View};
@@ -16,7 +18,7 @@ fn no_site<T>() -> Result<T, ServiceError> {
     Err(ServiceError::new(ServiceErrorKind::Unavailable, "the fake node has no site"))
 }
 
-impl Subscriptions for super::Node {
+impl SubscriptionService for super::Node {
     fn subscriptions(&self) -> Vec<NamedSubscription> {
         Vec::new()
     }
@@ -45,7 +47,7 @@ impl Subscriptions for super::Node {
 }
 
 /// Stubs only: these operations are tested against real nodes.
-impl Administration for super::Node {
+impl ErasureService for super::Node {
     async fn erase(&self, _: &Caller, _: RecordId, _: String) -> Result<(), ServiceError> {
         Ok(())
     }
@@ -79,11 +81,15 @@ impl Administration for super::Node {
     async fn confirm_deletions(&self, _: &Caller) -> Result<OpenDeletions, ServiceError> {
         Ok(OpenDeletions::default())
     }
+}
 
+impl ExerciseService for super::Node {
     async fn exercises(&self, _: Tlp) -> Result<Vec<ExerciseStatus>, ServiceError> {
         Ok(Vec::new())
     }
+}
 
+impl QuarantineService for super::Node {
     async fn quarantined(&self, _: &Caller) -> Result<Vec<QuarantinedOrigin>, ServiceError> {
         Ok(Vec::new())
     }
@@ -95,13 +101,13 @@ impl Administration for super::Node {
     async fn release_origin(&self, _: &str) -> Result<(), ServiceError> {
         Ok(())
     }
+}
 
+impl AuditService for super::Node {
     fn audit(&self, _: AuditEvent) {}
 
     async fn flush_audit(&self) {}
-}
 
-impl Auditing for super::Node {
     fn audit_request(&self, _: AuditEvent, _: AuditClass, _: Option<std::net::IpAddr>) {}
 
     fn audit_reads(&self, _: &Caller, _: &'static str, _: &[RecordId]) {}

@@ -1,4 +1,4 @@
-use vatra_api::Role;
+use vatra_api_types::Role;
 use vatra_model::schema::enums::Tlp;
 
 use super::*;

@@ -1,4 +1,4 @@
-use vatra_api::Since;
+use vatra_api_types::Since;
 use vatra_model::WallMs;
 use vatra_model::schema::enums::Tlp;
 use vatra_projection::testing::{LT, ProjectorFixture, UA, create, response_edit};

@@ -1,0 +1,213 @@
+//! Request bodies: their media types, examples and strict parsing.
+
+use bytes::Bytes;
+use http::header::CONTENT_TYPE;
+use http::{HeaderMap, HeaderValue, StatusCode};
+use schemars::JsonSchema;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use vatra_model::draft::{AlertDraft, AlertPatch, ContactDraft, ContactPatch, DraftError, ResponseDraft, json};
+
+use crate::limits::{BODY_BYTES_MAX, JSON_DEPTH_MAX};
+use crate::*;
+
+const JSON: &str = "application/json";
+
+/// Implements [`Part`] for JSON bodies, each with its parser and an optional example. An `optional` body may be empty.
+macro_rules! json_bodies {
+    ($($presence:ident $body:ty => $parse:expr $(, $example:tt)?;)+) => {$(
+        impl Part for $body {
+            fn describe(_: &'static str, _: &str, spec: &mut OperationSpec<'_>) {
+                describe::<$body>(stringify!($presence) == "required", &[$(json!($example))?], spec);
+            }
+
+            fn encode(&self, _: &str, request: &mut RawRequest) -> Result<(), Problem> {
+                encode(self, request)
+            }
+
+            fn decode(_: &'static str, request: &mut RawRequest) -> Result<$body, Problem> {
+                Ok($parse(&$presence(request)?)?)
+            }
+        }
+    )+};
+}
+
+json_bodies! {
+    required AlertDraft => AlertDraft::from_json, {
+        "kind": "outage", "title": "Substation tripped", "severity": "severe", "sectors": ["energy"], "tlp": "green",
+        "body": "330 kV line lost at 06:30 UTC.", "expires": "2026-01-15T06:30:00Z",
+    };
+    required AlertPatch => |bytes| AlertPatch::from_json(bytes).map_err(patch_problem),
+        {"severity": "extreme", "sectors": {"add": ["transport"]}, "urgency": null};
+    required ResponseDraft => ResponseDraft::from_json, {"acknowledged": {"by": "Duty officer"}, "assessment": "affected"};
+    required ContactDraft => ContactDraft::from_json, {"name": "Duty officer", "phones": [{"number": "+380 44 281 88 25"}]};
+    required ContactPatch => |bytes| ContactPatch::from_json(bytes).map_err(patch_problem),
+        {"phones": {"remove": ["+380442818825"]}};
+    required ReaddressRequest => parse, {"audience": ["@all"], "reason": "It spreads"};
+    required CutRequest => CutRequest::from_json, {"members": ["LT"], "seconds": 600, "reason": "Exercise"};
+    required QuarantineBody => parse, {"origin": "LT", "reason": "Flood of false alerts"};
+    required LoginBody => parse, {"code": "0123456789abcdef0123456789abcdef"};
+    required SubscriptionRequest => parse;
+    required AcknowledgeBody => parse;
+    required ReplayBody => parse;
+    required ReleaseBody => parse;
+    required RejectBody => parse;
+    required EraseBody => parse;
+    required DeleteNowBody => parse;
+    required StartBody => parse;
+    required ControlCommand => parse;
+    optional ClosingBody => parse, {"reason": "Power is back"};
+    optional ClaimBody => parse, {"by": "Olena, night shift"};
+    optional DiscardBody => parse;
+}
+
+fn describe<T: JsonSchema>(is_required: bool, examples: &[Value], spec: &mut OperationSpec<'_>) {
+    let schema = spec.schemas.request::<T>();
+    let content = spec.body(is_required, &format!("At most {BODY_BYTES_MAX} bytes."), JSON, schema);
+    examples.iter().for_each(|example| content["example"] = example.clone());
+}
+
+fn encode(body: &impl Serialize, request: &mut RawRequest) -> Result<(), Problem> {
+    request.body = serde_json::to_vec(body).map_err(|error| Problem::bad_request(error.to_string()))?.into();
+    request.headers.insert(CONTENT_TYPE, HeaderValue::from_static(JSON));
+    Ok(())
+}
+
+fn parse<T: DeserializeOwned + JsonSchema>(bytes: &[u8]) -> Result<T, DraftError> {
+    json::parse(bytes, &[])
+}
+
+/// Takes the body, which must have the content type `application/json`.
+fn required(request: &mut RawRequest) -> Result<Bytes, Problem> {
+    check_content_type(&request.headers, &[JSON])?;
+    if exceeds_depth(&request.body, JSON_DEPTH_MAX) {
+        let detail = format!("request body exceeds the maximum JSON nesting depth of {JSON_DEPTH_MAX}");
+        return Err(Problem::bad_request(detail).with_limit(JSON_DEPTH_MAX as u64));
+    }
+    Ok(std::mem::take(&mut request.body))
+}
+
+/// Like [`required`], but an empty body counts as `{}`.
+fn optional(request: &mut RawRequest) -> Result<Bytes, Problem> {
+    if request.body.is_empty() { Ok(Bytes::from_static(b"{}")) } else { required(request) }
+}
+
+/// Rejects any body other than an empty one or `{}`.
+pub(crate) fn reject_fields(request: &mut RawRequest) -> Result<(), Problem> {
+    #[derive(Deserialize, JsonSchema)]
+    #[serde(deny_unknown_fields)]
+    struct NoFields {}
+
+    if !request.body.is_empty() {
+        let NoFields {} = parse(&required(request)?)?;
+    }
+    Ok(())
+}
+
+/// A receipt or frontier file, as the body of a request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ReceiptFile(pub Bytes);
+
+impl Part for Option<ReceiptFile> {
+    fn describe(_: &'static str, description: &str, spec: &mut OperationSpec<'_>) {
+        spec.body(false, description, RECEIPT_TYPE, json!({}));
+    }
+
+    fn encode(&self, _: &str, request: &mut RawRequest) -> Result<(), Problem> {
+        if let Some(ReceiptFile(bytes)) = self {
+            request.body = bytes.clone();
+            request.headers.insert(CONTENT_TYPE, HeaderValue::from_static(RECEIPT_TYPE));
+        }
+        Ok(())
+    }
+
+    fn decode(_: &'static str, request: &mut RawRequest) -> Result<Self, Problem> {
+        if request.body.is_empty() {
+            return Ok(None);
+        }
+        check_content_type(&request.headers, &[RECEIPT_TYPE])?;
+        Ok(Some(ReceiptFile(std::mem::take(&mut request.body))))
+    }
+}
+
+/// Converts a patch error into a problem. A patch of `audience` is well formed but the audience is immutable, so it
+/// returns 409 instead of 422.
+#[must_use]
+pub fn patch_problem(error: DraftError) -> Problem {
+    if error.field != "audience" {
+        return error.into();
+    }
+    ServiceError::new(ServiceErrorKind::Conflict, "the audience of a record cannot be changed")
+        .with_field(error.field)
+        .with_remedy(error.remedy)
+        .into()
+}
+
+/// Rejects a request whose `Content-Type` is not in `allowed`. Media type parameters are ignored.
+///
+/// # Errors
+/// The error has status 415 and names the allowed types.
+pub fn check_content_type(headers: &HeaderMap, allowed: &[&str]) -> Result<(), Problem> {
+    let actual = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    let essence = actual.split(';').next().unwrap_or_default().trim();
+    if allowed.iter().any(|allowed| allowed.eq_ignore_ascii_case(essence)) {
+        return Ok(());
+    }
+    let actual: String = actual.chars().take(80).collect();
+    let detail = format!("Content-Type must be {}, not {actual:?}", allowed.join(" or "));
+    Err(Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "unsupported", "Unsupported media type", detail)
+        .with_field("Content-Type"))
+}
+
+/// Returns whether `json` nests deeper than `depth_max`. The result is unspecified for invalid JSON.
+#[must_use]
+pub fn exceeds_depth(json: &[u8], depth_max: usize) -> bool {
+    // Fast path: most bodies have too few brackets to reach the limit, and counting them vectorises well.
+    if json.iter().filter(|byte| matches!(byte, b'{' | b'[')).count() <= depth_max {
+        return false;
+    }
+    let (mut depth, mut in_string, mut is_escaped) = (0_usize, false, false);
+    for byte in json {
+        match byte {
+            _ if is_escaped => is_escaped = false,
+            b'\\' if in_string => is_escaped = true,
+            b'"' => in_string = !in_string,
+            _ if in_string => {}
+            b'{' | b'[' => {
+                depth += 1;
+                if depth > depth_max {
+                    return true;
+                }
+            }
+            b'}' | b']' => depth = depth.saturating_sub(1),
+            _ => {}
+        }
+    }
+    false
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn depth_ignores_brackets_in_strings() {
+        assert!(!exceeds_depth(br#"{"a":["[[[[",{"b":"\"{{{"}]}"#, 3));
+        assert!(exceeds_depth(br#"{"a":["[[[[",{"b":1}]}"#, 2));
+        assert!(exceeds_depth(&[b'['; 100], 99));
+        assert!(!exceeds_depth(b"[][][][]", 1));
+    }
+
+    #[test]
+    fn content_type_check_ignores_parameters() {
+        let check = |value: &str| {
+            let mut headers = HeaderMap::new();
+            headers.insert(CONTENT_TYPE, value.parse().unwrap());
+            check_content_type(&headers, &["application/json"]).is_ok()
+        };
+        assert!(check("application/json") && check("Application/JSON; charset=utf-8"));
+        assert!(!check("text/plain") && !check("application/json-patch+json") && !check(""));
+        assert!(check_content_type(&HeaderMap::new(), &["application/json"]).is_err());
+    }
+}

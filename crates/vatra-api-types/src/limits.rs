@@ -1,0 +1,54 @@
+//! Limits on requests and responses. Sizes are in bytes.
+
+/// Maximum size of a buffered request body. Sufficient for an alert with 20,000 indicators.
+pub const BODY_BYTES_MAX: usize = 8 * 1024 * 1024;
+/// Maximum size of a bulk request body, which is streamed rather than buffered.
+pub const BULK_BODY_BYTES_MAX: u64 = 64 * 1024 * 1024;
+/// Maximum size of one line of a bulk request.
+pub const BULK_LINE_BYTES_MAX: usize = BODY_BYTES_MAX;
+/// Maximum number of lines in a bulk request.
+pub const BULK_LINES_MAX: u64 = 200_000;
+/// Maximum number of bulk lines that are submitted to the node as one group and committed together.
+pub const BULK_GROUP_LINES: usize = 256;
+/// Size at which a group of bulk lines is full. The group's last line may take it past this size.
+pub const BULK_GROUP_BYTES_MAX: usize = 512 * 1024;
+/// Maximum number of groups of one bulk request that are parsed or committed concurrently.
+pub const BULK_GROUPS_IN_FLIGHT: usize = 4;
+/// Maximum number of oversized groups that are parsed or committed concurrently, across all bulk requests.
+pub const BULK_LARGE_GROUPS_IN_FLIGHT: usize = 2;
+/// Maximum number of bundle chunks buffered between a client and the node, in each direction.
+pub const BUNDLE_CHUNKS_BUFFERED: usize = 8;
+/// Maximum combined size of the request line and headers.
+pub const HEADER_BYTES_MAX: usize = 16 * 1024;
+/// Maximum number of request headers.
+pub const HEADERS_MAX: usize = 64;
+/// Size of a connection's buffer, in each direction.
+pub const CONNECTION_BUFFER_BYTES: usize = 64 * 1024;
+/// Maximum nesting depth of objects and arrays in a JSON body.
+pub const JSON_DEPTH_MAX: usize = 16;
+/// Maximum number of query parameters.
+pub const PARAMETERS_MAX: usize = 48;
+/// Default number of items per page.
+pub const PAGE_ITEMS_DEFAULT: usize = 100;
+/// Maximum number of items per page.
+pub const PAGE_ITEMS_MAX: usize = 1000;
+/// Maximum number of alerts in each list of a duty report.
+pub const DUTY_ALERTS_MAX: usize = 500;
+/// Size at which a page ends. The page's last item may take it past this size.
+pub const PAGE_BYTES_MAX: usize = 1024 * 1024;
+/// Target size of the chunks in which a page is read from the store. A chunk has at least one item.
+pub const PAGE_CHUNK_BYTES: usize = 64 * 1024;
+/// Responses up to this size are exempt from the memory limit, so that a client always learns the outcome of a write.
+pub const SMALL_RESPONSE_BYTES: usize = 16 * 1024;
+/// Maximum duration of a link cut in a drill, in seconds.
+pub const CUT_SECONDS_MAX: u64 = 24 * 60 * 60;
+/// Maximum number of members in one link cut.
+pub const CUT_MEMBERS_MAX: usize = vatra_model::limits::MEMBERS_MAX;
+/// Maximum length of an idempotency key, in bytes.
+pub const IDEMPOTENCY_KEY_BYTES_MAX: usize = 255;
+/// Maximum length of a subscription name, in bytes.
+pub const SUBSCRIPTION_NAME_BYTES_MAX: usize = 64;
+/// Maximum length of a reason, in characters.
+pub const REASON_CHARS_MAX: usize = 256;
+/// Target size of the chunks into which a stream coalesces queued events.
+pub const STREAM_CHUNK_BYTES: usize = 32 * 1024;

@@ -1,0 +1,484 @@
+//! The types of path parameters, query parameters and request headers.
+
+use std::fmt;
+
+use http::header::IF_MATCH;
+use http::{HeaderName, HeaderValue};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use vatra_model::event::{FILTER_KEYS, FILTER_VALUE_BYTES_MAX};
+use vatra_model::exercise::NAME_PATTERN;
+use vatra_model::limits::EXTERNAL_ID_BYTES_MAX;
+use vatra_model::schema::enums::{AlertKind, AlertStatus, Sector, Severity, Tlp};
+use vatra_model::schema::string_schemas::Token;
+use vatra_model::{Class, LogId, MemberCode, NodeKey, Position, RecordId, RecordPrefix, WallMs};
+
+use crate::endpoint::field_name;
+use crate::limits::{IDEMPOTENCY_KEY_BYTES_MAX, PAGE_ITEMS_DEFAULT, PAGE_ITEMS_MAX, SUBSCRIPTION_NAME_BYTES_MAX};
+use crate::request::excerpt;
+use crate::{IndicatorCursor, IndicatorCursorText, OperationSpec, Part, Problem, RawRequest, Scalar, Schemas};
+
+/// Maximum number of entity tags in an `If-Match` header.
+const VERSIONS_MAX: usize = 16;
+const NEXT_PAGE: &str = "The `next` value of the previous page";
+
+/// Defines a group of parts that several routes share.
+macro_rules! group {
+    ($(#[$meta:meta])* $name:ident { $($(#[doc = $doc:literal])* $field:ident: $part:ty,)+ }) => {
+        $(#[$meta])*
+        #[derive(Clone, Debug, Default, PartialEq, Eq)]
+        #[allow(missing_docs, reason = "the type of an undocumented field describes it")]
+        pub struct $name {
+            $($(#[doc = $doc])* pub $field: $part,)+
+        }
+
+        impl Part for $name {
+            fn describe(_: &'static str, _: &str, spec: &mut OperationSpec<'_>) {
+                $(<$part>::describe(field_name!($field), concat!($($doc),*).trim_ascii(), spec);)+
+            }
+
+            fn encode(&self, _: &str, request: &mut RawRequest) -> Result<(), Problem> {
+                $(self.$field.encode(field_name!($field), request)?;)+
+                Ok(())
+            }
+
+            fn decode(_: &'static str, request: &mut RawRequest) -> Result<$name, Problem> {
+                Ok($name { $($field: Part::decode(field_name!($field), request)?,)+ })
+            }
+        }
+    };
+}
+
+group! {
+    /// The parameters of a list of records.
+    ListParameters {
+        limit: Option<PageLimit>,
+        cursor: Option<CursorText>,
+        /// Return only records that changed on this node after this position, or since this time by the node's clock
+        since: Option<Since>,
+        /// Group the alerts of one owner about the same item into one result, listing the others under `same_item`
+        grouped: bool,
+        /// Return only the record with this id. The first 8 digits or the reference code are sufficient
+        id: Option<RecordPrefix>,
+        filters: Filters,
+    }
+}
+
+group! {
+    /// The parameters of an event stream.
+    StreamParameters {
+        /// Resume after this cursor
+        cursor: Option<CursorText>,
+        /// Start from the oldest event (`start`) or with new events only (`now`)
+        from: Option<StreamStart>,
+        /// Resume the named subscription, on any node of the site. A new subscription starts at `from`
+        name: Option<SubscriptionName>,
+        /// Cursor of the last event received. Overrides `cursor` and `from`.
+        last_event_id: Option<LastEventId>,
+        /// Deliver the alerts of one owner about the same item only once
+        grouped: bool,
+        /// Also emit events when the node status or the delivery state of records changes
+        status_changes: bool,
+        filters: Filters,
+    }
+}
+
+/// Implements [`Scalar`] for types that have `FromStr`.
+macro_rules! parsed_scalars {
+    ($($name:ty: $description:literal, $schema:expr;)+) => {$(
+        impl Scalar for $name {
+            const DESCRIPTION: &'static str = $description;
+
+            fn schema(schemas: &mut Schemas) -> Value {
+                $schema(schemas)
+            }
+
+            fn parse(name: &str, text: &str) -> Result<$name, Problem> {
+                text.parse::<$name>().map_err(|error| Problem::parameter(name, error.to_string()))
+            }
+        }
+    )+};
+}
+
+parsed_scalars! {
+    String: "", Schemas::request::<String>;
+    RecordId: "Record id", Schemas::request::<RecordId>;
+    MemberCode: "Member code", Schemas::request::<MemberCode>;
+    NodeKey: "Node key", Schemas::request::<NodeKey>;
+    LogId: "Log id", Schemas::request::<LogId>;
+    IndicatorCursor: "The `next` value of the previous page", Schemas::request::<IndicatorCursorText>;
+    RecordPrefix: "",
+        |_| json!({"type": "string", "pattern": "^([0-9a-fA-F]{8,32}|[0-9A-TV-Za-tv-z]{4}-[0-9A-TV-Za-tv-z]{4})$"});
+}
+
+/// Implements [`Scalar`] for wrappers of a string that the route's handler validates.
+macro_rules! text_scalars {
+    ($($name:ident: $description:expr, $schema:expr;)+) => {$(
+        impl fmt::Display for $name {
+            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.pad(&self.0)
+            }
+        }
+
+        impl Scalar for $name {
+            const DESCRIPTION: &'static str = $description;
+
+            fn schema(schemas: &mut Schemas) -> Value {
+                $schema(schemas)
+            }
+
+            fn parse(_: &str, text: &str) -> Result<$name, Problem> {
+                Ok($name(text.to_owned()))
+            }
+        }
+    )+};
+}
+
+/// A position in this node's store.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
+pub struct CursorText(#[schemars(regex(pattern = "^[0-9a-f]{32}\\.(0|[1-9][0-9]{0,18})$"))] pub String);
+
+/// The id of an alert at its source.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ExternalId(pub String);
+
+/// The UUID of a TAXII submission.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SubmissionId(pub String);
+
+/// The name of an exercise.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ExerciseName(pub String);
+
+/// The name of a subscription or sink.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SubscriptionName(pub String);
+
+text_scalars! {
+    CursorText: NEXT_PAGE, Schemas::request::<CursorText>;
+    ExternalId: "The alert's `external_id`", Schemas::request::<Token<EXTERNAL_ID_BYTES_MAX>>;
+    SubmissionId: "Submission id", |_| json!({"type": "string", "format": "uuid"});
+    ExerciseName: "Exercise name", |_| filter_schema("exercise");
+    SubscriptionName: "Subscription name",
+        |_| json!({"type": "string", "minLength": 1, "maxLength": SUBSCRIPTION_NAME_BYTES_MAX, "pattern": "^[A-Za-z0-9._-]+$"});
+}
+
+impl SubscriptionName {
+    /// Returns the name if it is valid.
+    ///
+    /// # Errors
+    /// Fails unless it has 1 to [`SUBSCRIPTION_NAME_BYTES_MAX`] letters, digits, hyphens, underscores or dots.
+    pub fn checked(self) -> Result<String, Problem> {
+        let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+        if (1..=SUBSCRIPTION_NAME_BYTES_MAX).contains(&self.0.len()) && self.0.bytes().all(is_plain) {
+            return Ok(self.0);
+        }
+        let detail =
+            format!("subscription name must be 1 to {SUBSCRIPTION_NAME_BYTES_MAX} letters, digits, '-', '_' or '.'");
+        Err(Problem::parameter("name", detail).with_limit(SUBSCRIPTION_NAME_BYTES_MAX as u64))
+    }
+}
+
+/// The maximum is `i64::MAX`, so that clients in any language can represent the value.
+impl Scalar for u64 {
+    fn schema(_: &mut Schemas) -> Value {
+        json!({"type": "integer", "minimum": 0, "maximum": i64::MAX})
+    }
+
+    fn parse(name: &str, text: &str) -> Result<u64, Problem> {
+        let number = text.parse().ok().filter(|number| *number <= i64::MAX as u64);
+        number.ok_or_else(|| {
+            Problem::parameter(name, format!("{name} must be a non-negative integer, not {:?}", excerpt(text)))
+        })
+    }
+}
+
+impl Scalar for WallMs {
+    fn schema(schemas: &mut Schemas) -> Value {
+        schemas.request::<WallMs>()
+    }
+
+    fn parse(name: &str, text: &str) -> Result<WallMs, Problem> {
+        let invalid = || Problem::parameter(name, format!("{name} must be a timestamp such as 2026-12-17T22:00:00Z"));
+        WallMs::parse(text).ok_or_else(invalid)
+    }
+}
+
+/// Maximum number of items in a page, from 1 to [`PAGE_ITEMS_MAX`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PageLimit(pub usize);
+
+impl Default for PageLimit {
+    fn default() -> PageLimit {
+        PageLimit(PAGE_ITEMS_DEFAULT)
+    }
+}
+
+impl fmt::Display for PageLimit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+impl Scalar for PageLimit {
+    const DESCRIPTION: &'static str = "Maximum number of items per page";
+
+    fn schema(_: &mut Schemas) -> Value {
+        json!({"type": "integer", "minimum": 1, "maximum": PAGE_ITEMS_MAX, "default": PAGE_ITEMS_DEFAULT})
+    }
+
+    fn parse(name: &str, text: &str) -> Result<PageLimit, Problem> {
+        let (limit, max) = (u64::parse(name, text)?, PAGE_ITEMS_MAX as u64);
+        if !(1..=max).contains(&limit) {
+            return Err(Problem::parameter(name, format!("{name} must be 1 to {max}, not {limit}")).with_limit(max));
+        }
+        Ok(PageLimit(limit as usize))
+    }
+}
+
+/// Lower bound on the changes that a query includes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Since {
+    /// Changes after this position.
+    Position(Position),
+    /// Changes stored at or after this time, by this node's clock.
+    Time(WallMs),
+}
+
+impl Since {
+    /// Returns whether a change stored at this position and time is within the bound.
+    #[must_use]
+    pub fn includes(self, position: Position, at: WallMs) -> bool {
+        match self {
+            Since::Position(since) => position > since,
+            Since::Time(since) => at >= since,
+        }
+    }
+}
+
+impl fmt::Display for Since {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Since::Position(position) => position.0.fmt(f),
+            Since::Time(time) => time.fmt(f),
+        }
+    }
+}
+
+impl Scalar for Since {
+    fn schema(schemas: &mut Schemas) -> Value {
+        json!({"anyOf": [u64::schema(schemas), WallMs::schema(schemas)]})
+    }
+
+    fn parse(name: &str, text: &str) -> Result<Since, Problem> {
+        let position = u64::parse(name, text).ok().map(|position| Since::Position(Position(position)));
+        let expected = "must be a position (a non-negative integer) or a timestamp such as 2026-12-17T22:00:00Z";
+        let since = position.or_else(|| WallMs::parse(text).map(Since::Time));
+        since.ok_or_else(|| Problem::parameter(name, format!("{name} {expected}")))
+    }
+}
+
+/// The point at which an event stream starts if it has no cursor.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StreamStart {
+    /// The oldest event.
+    Beginning,
+    /// The next new event.
+    Now,
+}
+
+impl fmt::Display for StreamStart {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(if *self == StreamStart::Now { "now" } else { "start" })
+    }
+}
+
+impl Scalar for StreamStart {
+    fn schema(_: &mut Schemas) -> Value {
+        json!({"type": "string", "enum": ["start", "now"], "default": "now"})
+    }
+
+    fn parse(name: &str, text: &str) -> Result<StreamStart, Problem> {
+        match text {
+            "start" => Ok(StreamStart::Beginning),
+            "now" => Ok(StreamStart::Now),
+            _ => Err(Problem::parameter(name, format!("{name} must be start or now, not {:?}", excerpt(text)))),
+        }
+    }
+}
+
+/// Filter conditions, all of which must match. Each is one of [`FILTER_KEYS`] and its value.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Filters(pub Vec<(String, String)>);
+
+impl Filters {
+    /// Adds a condition such as `("sector", "energy,transport")`. The node validates it.
+    #[must_use]
+    pub fn with(mut self, key: &str, value: impl fmt::Display) -> Filters {
+        self.0.push((key.to_owned(), value.to_string()));
+        self
+    }
+}
+
+impl Part for Filters {
+    fn describe(_: &'static str, _: &str, spec: &mut OperationSpec<'_>) {
+        for name in FILTER_KEYS {
+            let description = match name {
+                "realm" => "Realms to include. Without `realm` or `exercise`, only operational records match",
+                "exercise" => "Match alerts of the exercise with this name",
+                "min_severity" => "Minimum severity",
+                "external_id" => "Id of the alert at its source. A trailing `*` matches by prefix",
+                "awaiting" => {
+                    "Match active alerts that one of these members has not acknowledged at their current severity"
+                }
+                "text" => "Case-insensitive search in title, body, instruction, name, agency, team and id",
+                _ => {
+                    "Comma-separated values, any of which may match. Repeat the parameter to require several conditions"
+                }
+            };
+            let schema = if name == "min_severity" { spec.schemas.request::<Severity>() } else { filter_schema(name) };
+            spec.parameter("query", name, description, schema);
+        }
+    }
+
+    fn encode(&self, _: &str, request: &mut RawRequest) -> Result<(), Problem> {
+        request.query.pairs.extend_from_slice(&self.0);
+        Ok(())
+    }
+
+    fn decode(_: &'static str, request: &mut RawRequest) -> Result<Filters, Problem> {
+        Ok(Filters(request.query.take_all(&FILTER_KEYS)))
+    }
+}
+
+/// Returns the schema of a filter parameter, usually a comma-separated list of enum values.
+fn filter_schema(name: &str) -> Value {
+    fn to_strings<T: ToString>(values: &[T]) -> Vec<String> {
+        values.iter().map(ToString::to_string).collect()
+    }
+    let values = match name {
+        "severity" => to_strings(Severity::ALL),
+        "sector" => to_strings(Sector::ALL),
+        "kind" => to_strings(AlertKind::ALL),
+        "status" => [to_strings(AlertStatus::ALL), to_strings(&["expired", "left"])].concat(),
+        "class" => to_strings(&Class::ALL),
+        "tlp" => to_strings(Tlp::ALL),
+        "record" => to_strings(&["alert", "contact"]),
+        "realm" => to_strings(&["ops", "exercise"]),
+        "exercise" => return json!({"type": "string", "pattern": NAME_PATTERN}),
+        "owner" | "awaiting" => to_strings(&["[A-Z][A-Z0-9]{1,7}"]),
+        _ => return json!({"type": "string", "minLength": 1, "x-max-bytes": FILTER_VALUE_BYTES_MAX}),
+    };
+    let alternatives = values.join("|").replace('+', "\\+");
+    json!({"type": "string", "pattern": format!("^({alternatives})(,({alternatives}))*$"), "maxLength": FILTER_VALUE_BYTES_MAX})
+}
+
+fn add_header(request: &mut RawRequest, name: &str, value: &str) -> Result<(), Problem> {
+    let invalid = || Problem::parameter(name, format!("{name} must not contain control characters"));
+    let header = HeaderName::try_from(name).ok().zip(HeaderValue::from_str(value).ok()).ok_or_else(invalid)?;
+    request.headers.append(header.0, header.1);
+    Ok(())
+}
+
+/// The `Idempotency-Key` header. Repeating a request with the same key and token creates no second record.
+///
+/// Keys are restricted to visible ASCII, so that they read the same in every log and header.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct IdempotencyKey(pub String);
+
+impl IdempotencyKey {
+    const HEADER: &str = "Idempotency-Key";
+}
+
+impl Part for Option<IdempotencyKey> {
+    fn describe(_: &'static str, _: &str, spec: &mut OperationSpec<'_>) {
+        let schema =
+            json!({"type": "string", "minLength": 1, "maxLength": IDEMPOTENCY_KEY_BYTES_MAX, "pattern": "^[!-~]+$"});
+        let description =
+            "Makes retries safe: the same key from the same token creates the record only once, even across restarts.";
+        spec.parameter("header", IdempotencyKey::HEADER, description, schema);
+    }
+
+    fn encode(&self, _: &str, request: &mut RawRequest) -> Result<(), Problem> {
+        self.iter().try_for_each(|key| add_header(request, IdempotencyKey::HEADER, &key.0))
+    }
+
+    fn decode(_: &'static str, request: &mut RawRequest) -> Result<Self, Problem> {
+        let (name, max) = (IdempotencyKey::HEADER, IDEMPOTENCY_KEY_BYTES_MAX);
+        let mut values = request.headers.get_all(name).iter();
+        let Some(value) = values.next() else { return Ok(None) };
+        match (value.to_str().ok().filter(|key| key.bytes().all(|byte| byte.is_ascii_graphic())), values.next()) {
+            (Some(key), None) if (1..=max).contains(&key.len()) => Ok(Some(IdempotencyKey(key.to_owned()))),
+            _ => {
+                let detail = format!("expected one {name} header of 1 to {max} visible ASCII characters");
+                Err(Problem::parameter(name, detail).with_limit(max as u64))
+            }
+        }
+    }
+}
+
+/// Precondition for an update (`If-Match`, RFC 9110, section 13.1.1): the record must have one of these versions.
+/// `None` accepts any version.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct IfMatch(pub Option<Vec<String>>);
+
+impl Part for IfMatch {
+    fn describe(_: &'static str, _: &str, spec: &mut OperationSpec<'_>) {
+        let description = "Apply the change only if the record's `ETag` matches. Otherwise the response is 412 with the current record.";
+        let schema = json!({"type": "string", "minLength": 18, "maxLength": 18, "pattern": "^\"[0-9a-f]{16}\"$"});
+        spec.parameter("header", "If-Match", description, schema);
+    }
+
+    fn encode(&self, _: &str, request: &mut RawRequest) -> Result<(), Problem> {
+        self.0
+            .iter()
+            .try_for_each(|versions| add_header(request, "If-Match", &format!("\"{}\"", versions.join("\", \""))))
+    }
+
+    fn decode(_: &'static str, request: &mut RawRequest) -> Result<IfMatch, Problem> {
+        let mut versions = Vec::new();
+        for value in request.headers.get_all(IF_MATCH) {
+            for tag in value.to_str().unwrap_or("?").split(',').map(str::trim) {
+                if tag == "*" {
+                    return Ok(IfMatch(None));
+                }
+                let tag = tag.strip_prefix("W/").unwrap_or(tag);
+                let version = tag.strip_prefix('"').and_then(|tag| tag.strip_suffix('"'));
+                let version = version.filter(|_| versions.len() < VERSIONS_MAX).ok_or_else(|| {
+                    let detail = format!("If-Match must be * or a list of up to {VERSIONS_MAX} quoted ETag values");
+                    Problem::parameter("If-Match", detail)
+                })?;
+                versions.push(version.to_owned());
+            }
+        }
+        Ok(IfMatch((!versions.is_empty()).then_some(versions)))
+    }
+}
+
+/// The `Last-Event-ID` header: the cursor after which a reconnecting client resumes.
+///
+/// An invalid value is never rejected, because a browser would then stop reconnecting.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LastEventId(pub String);
+
+impl LastEventId {
+    const HEADER: &str = "Last-Event-ID";
+}
+
+impl Part for Option<LastEventId> {
+    fn describe(_: &'static str, description: &str, spec: &mut OperationSpec<'_>) {
+        let schema = spec.schemas.request::<CursorText>();
+        spec.parameter("header", LastEventId::HEADER, description, schema);
+    }
+
+    fn encode(&self, _: &str, request: &mut RawRequest) -> Result<(), Problem> {
+        self.iter().try_for_each(|cursor| add_header(request, LastEventId::HEADER, &cursor.0))
+    }
+
+    fn decode(_: &'static str, request: &mut RawRequest) -> Result<Self, Problem> {
+        let last = request.headers.get(LastEventId::HEADER).filter(|last| !last.is_empty());
+        Ok(last.map(|last| LastEventId(String::from_utf8_lossy(last.as_bytes()).into_owned())))
+    }
+}

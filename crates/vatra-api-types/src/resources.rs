@@ -1,0 +1,70 @@
+//! The requests and responses of each resource.
+
+mod audiences;
+mod bundles;
+mod claims;
+mod desk;
+mod doctor;
+mod erasures;
+mod events;
+mod exercises;
+mod inbox;
+mod indicators;
+mod links;
+mod login;
+mod logs;
+mod members;
+mod quarantine;
+mod records;
+mod sinks;
+mod status;
+mod subscriptions;
+
+use crate::Problem;
+use crate::limits::REASON_CHARS_MAX;
+pub use audiences::*;
+pub use bundles::*;
+pub use claims::*;
+pub use desk::*;
+pub use doctor::*;
+pub use erasures::*;
+pub use events::*;
+pub use exercises::*;
+pub use inbox::*;
+pub use indicators::*;
+pub use links::*;
+pub use login::*;
+pub use logs::*;
+pub use members::*;
+pub use quarantine::*;
+pub use records::*;
+pub use sinks::*;
+pub use status::*;
+pub use subscriptions::*;
+
+/// Checks that `reason` is a non-blank single line of at most [`REASON_CHARS_MAX`] characters.
+///
+/// # Errors
+/// The error names the field `reason`.
+pub fn check_reason(reason: &str) -> Result<(), Problem> {
+    let chars = reason.chars().count();
+    if reason.trim().is_empty() || chars > REASON_CHARS_MAX || reason.chars().any(char::is_control) {
+        let detail = format!("reason must be one line of 1 to {REASON_CHARS_MAX} characters (got {chars})");
+        return Err(Problem::field("reason", detail).with_limit(REASON_CHARS_MAX as u64));
+    }
+    Ok(())
+}
+
+/// Represents an incarnation as 16 hexadecimal digits, because not all JSON parsers support 64-bit integers.
+mod incarnation_hex {
+    use serde::{Deserialize as _, Deserializer, Serializer, de};
+    use vatra_model::Incarnation;
+
+    pub(super) fn serialize<S: Serializer>(incarnation: &Incarnation, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(&format_args!("{:016x}", incarnation.0))
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Incarnation, D::Error> {
+        u64::from_str_radix(&String::deserialize(deserializer)?, 16).map(Incarnation).map_err(de::Error::custom)
+    }
+}

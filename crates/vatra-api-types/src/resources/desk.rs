@@ -1,0 +1,221 @@
+//! Responses for the duty desk: client identity, charter, alert board, mesh topology and shift report.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use vatra_model::schema::contact_elements::Phone;
+use vatra_model::schema::enums::{Assessment, Severity, Tlp};
+use vatra_model::{Audience, MemberCode, NodeKey, RecordId, WallMs};
+
+use crate::Claim;
+
+/// Identity of the node that serves the API.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct Identity {
+    /// Node name.
+    pub node: String,
+    /// Member that runs the node.
+    pub member: MemberCode,
+}
+
+/// Identity and permissions of the authenticated client.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[expect(missing_docs, reason = "the names are self-explanatory")]
+pub struct Me {
+    /// Name of the token: a person, desk or application.
+    pub name: String,
+    /// Role: `subscriber`, `contributor`, `operator` or `admin`.
+    pub role: Cow<'static, str>,
+    /// Most restrictive TLP label that the client may read.
+    pub clearance: Tlp,
+    /// Whether TAXII and the feeds serve exercises to the client instead of real data.
+    pub exercises: bool,
+    /// The other members to which the client may write. Absent if it is unrestricted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub may_address: Option<Vec<MemberCode>>,
+    #[serde(flatten)]
+    pub identity: Identity,
+}
+
+/// The current charter.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct CharterStatus {
+    /// Federation name.
+    pub federation: String,
+    /// Epoch number.
+    pub epoch: u64,
+    /// Hash of this epoch.
+    pub hash: String,
+    /// Members, sorted by code.
+    pub members: Vec<MemberInfo>,
+    /// Named groups of members, which an audience can refer to as `@name`.
+    pub groups: BTreeMap<String, Audience>,
+    /// Hash of the first epoch, which uniquely identifies the federation.
+    pub founding_hash: String,
+}
+
+/// A member as listed in the charter.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct MemberInfo {
+    /// Member code.
+    pub code: MemberCode,
+    /// Member name.
+    pub name: String,
+    /// Role: `member` or `observer`. An observer only reads and relays.
+    pub role: Cow<'static, str>,
+    /// Current public key for sealing records to this member, in hexadecimal.
+    pub sealing_key: String,
+    /// Public root key, in hexadecimal.
+    pub root_key: String,
+}
+
+/// Delivery and acknowledgement state of an alert at one member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum AlertProgress {
+    /// No node of the member is known to have the current version of the alert. It may have an earlier version.
+    Missing,
+    /// At least one node of the member has the alert.
+    Received,
+    /// A user at the member has opened the alert.
+    Seen,
+    /// The member has acknowledged the alert at its current severity.
+    Acknowledged,
+}
+
+/// One member's progress on an alert.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct MemberProgress {
+    /// Delivery and acknowledgement state.
+    pub mark: AlertProgress,
+    /// The member's assessment of how it is affected, if given.
+    pub assessment: Option<Assessment>,
+    /// Time of the member's latest response.
+    pub at: Option<WallMs>,
+}
+
+/// Mesh topology as known to this node.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct MeshStatus {
+    /// All admitted nodes, including this one, sorted by key.
+    pub nodes: Vec<MeshNode>,
+    /// Live links as last reported by either endpoint. Each link appears once.
+    pub links: Vec<MeshLink>,
+}
+
+/// A node in the mesh.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct MeshNode {
+    /// Node key.
+    pub key: NodeKey,
+    /// Node name.
+    pub name: String,
+    /// Member that runs the node.
+    pub member: MemberCode,
+    /// Site of the node.
+    pub site: String,
+    /// Whether this is the local node.
+    pub own: bool,
+    /// Time at which the node was last seen.
+    pub heard_at: Option<WallMs>,
+    /// Number of entries stored locally that the node was missing at its last report. Null if it has never reported.
+    pub lacks: Option<u64>,
+}
+
+/// A live link between two nodes.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct MeshLink {
+    /// Key of one endpoint.
+    pub from: NodeKey,
+    /// Key of the other endpoint.
+    pub to: NodeKey,
+    /// Round-trip time, in milliseconds.
+    pub rtt_ms: u32,
+    /// Link cost class: `lan`, `wan` or `metered`.
+    pub cost: Cow<'static, str>,
+}
+
+/// The values of each field that has an unresolved conflict, with their authors. The currently displayed value comes
+/// first.
+pub type ConflictWriters = BTreeMap<String, Vec<ConflictingValue>>;
+
+/// One of several values that were written to a field concurrently.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct ConflictingValue {
+    /// The value. Null if the field was cleared.
+    pub value: serde_json::Value,
+    /// Member that wrote the value, if found in the history.
+    pub member: Option<MemberCode>,
+    /// Time of the write, by the writer's clock.
+    pub at: Option<WallMs>,
+}
+
+/// Shift handover report for a duty desk.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct DutyReport {
+    /// Strictest TLP label of the alerts and contacts in the report, and at least `green`.
+    pub tlp: Tlp,
+    /// Time at which the report was generated.
+    pub at: WallMs,
+    /// Start of the period in which alerts count as new.
+    pub since: WallMs,
+    /// Alerts received since `since`, most severe first.
+    pub new: Vec<DutyAlert>,
+    /// Active alerts that have not reached every member.
+    pub not_reached: Vec<DutyAlert>,
+    /// Other members' alerts that this member has not acknowledged.
+    pub unanswered: Vec<DutyAlert>,
+    /// Alerts whose severity was raised after this member acknowledged them.
+    pub changed_since_answer: Vec<DutyAlert>,
+    /// On-call contact of each member.
+    pub on_call: Vec<OnCall>,
+}
+
+/// An alert in a duty report.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct DutyAlert {
+    /// Alert id.
+    pub id: RecordId,
+    /// Short reference code, for use on the telephone.
+    pub code: String,
+    /// Member that owns the alert.
+    pub owner: MemberCode,
+    /// Alert severity.
+    pub severity: Severity,
+    /// TLP label of the alert.
+    pub tlp: Tlp,
+    /// Alert title.
+    pub title: String,
+    /// Time at which this node stored the alert.
+    pub received_at: WallMs,
+    /// Members that are not known to have received the alert.
+    pub missing: Vec<MemberCode>,
+    /// This site's current claim on the alert.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub claim: Option<Claim>,
+}
+
+/// The current on-call contact of a member.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct OnCall {
+    /// Member code.
+    pub member: MemberCode,
+    /// Contact id. Null if the member has no contact with a telephone number.
+    pub contact: Option<RecordId>,
+    /// Strictest TLP label of the contact and of the person on shift. Null if there is no contact.
+    pub tlp: Option<Tlp>,
+    /// Contact name.
+    pub name: Option<String>,
+    /// Person on shift, if specified.
+    pub person: Option<String>,
+    /// Telephone numbers, in the order in which to try them.
+    pub phones: Vec<Phone>,
+    /// The contact's local time, such as `04:12`, if it has a time zone.
+    pub local_time: Option<String>,
+    /// Time at which the contact was last verified or changed.
+    pub as_of: Option<WallMs>,
+    /// Whether the member is unreachable over the mesh and must be notified by telephone.
+    pub unreachable: bool,
+}

@@ -1,0 +1,105 @@
+//! Log heads, from which cuts are drafted.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use vatra_model::{ChangeId, EntryHash, Incarnation, LogId, MemberCode, NodeKey, Seq};
+
+/// The contiguous prefix of a log that this node stores.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct LogHead {
+    /// Log id.
+    pub log: LogId,
+    /// Key of the node that writes the log.
+    pub node: NodeKey,
+    /// Name of that node.
+    pub name: String,
+    /// Member that runs that node.
+    pub member: MemberCode,
+    /// Certificate of that node, in base64.
+    pub certificate: String,
+    /// Store incarnation in which the log was written.
+    #[serde(with = "super::incarnation_hex")]
+    #[schemars(with = "String", regex(pattern = "^[0-9a-f]{16}$"))]
+    pub incarnation: Incarnation,
+    /// Number of contiguous entries stored. For a forked or ended log, only the entries before that point.
+    pub entries: u64,
+    /// The last contiguous entry, or the requested entry. Null if the log has no entries.
+    pub last: Option<LogEntry>,
+    /// Sequence number from which a cut has ended the log.
+    pub ended: Option<u64>,
+    /// For a forked or ended log, the last entry that is stored beyond that point without a gap.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_stray: Option<LogEntry>,
+    /// The valid erasures and checkpoints in the log.
+    pub statements: Vec<LogStatement>,
+    /// The erasures and checkpoints in the log that have no effect, usually because a cut has voided them.
+    pub void_statements: Vec<LogStatement>,
+    /// The changes that a cut before the entry `from` would void. Present only if `from` was given.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub contents: Option<LogContents>,
+}
+
+/// An erasure or checkpoint in a log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct LogStatement {
+    /// Change id, by which a cut lists the statement.
+    pub id: ChangeId,
+    /// Sequence number of the entry that contains it.
+    pub seq: Seq,
+    /// Type of statement.
+    pub kind: StatementKind,
+    /// Whether this node has already deleted what the statement removes.
+    pub deleted: bool,
+}
+
+/// Type of a statement.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum StatementKind {
+    /// Erases records on request.
+    Erasure,
+    /// Prunes records after the retention period.
+    Checkpoint,
+}
+
+impl StatementKind {
+    /// Returns the name used in JSON.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            StatementKind::Erasure => "erasure",
+            StatementKind::Checkpoint => "checkpoint",
+        }
+    }
+}
+
+/// Number of changes of each type in a range of a log.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct LogContents {
+    /// Alerts and contacts that are created.
+    pub records: u64,
+    /// Edits of alerts and contacts.
+    pub edits: u64,
+    /// Responses to alerts.
+    pub responses: u64,
+    /// Changes that this node cannot decrypt or decode.
+    pub unreadable: u64,
+    /// Whether the range was too long to count completely.
+    pub truncated: bool,
+}
+
+/// Sequence number and hash of a log entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct LogEntry {
+    /// Sequence number in the log, starting at 0.
+    pub seq: Seq,
+    /// Entry hash.
+    pub hash: EntryHash,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[expect(missing_docs, reason = "the names are self-explanatory")]
+pub struct Logs {
+    /// Logs, sorted by id.
+    pub logs: Vec<LogHead>,
+}

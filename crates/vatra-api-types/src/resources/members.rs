@@ -1,0 +1,199 @@
+//! Response types that describe other members and their nodes, used in the node status and in delivery reports.
+
+use std::borrow::Cow;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use vatra_model::{Incarnation, LogId, MemberCode, NodeKey, RecordId, Seq, WallMs};
+
+use crate::ReplicationLag;
+
+/// Reachability of a member or node from this node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum Reachability {
+    /// Not reachable, either directly or through other nodes.
+    Unreachable,
+    /// Reachable only through other nodes, which relay traffic in both directions.
+    Relayed,
+    /// Directly connected by a live link.
+    Linked,
+    /// This node itself, or its own member.
+    Own,
+}
+
+impl Reachability {
+    /// Returns the name used in JSON.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Reachability::Unreachable => "unreachable",
+            Reachability::Relayed => "relayed",
+            Reachability::Linked => "linked",
+            Reachability::Own => "own",
+        }
+    }
+}
+
+/// Status of a member as seen by this node.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct MemberStatus {
+    /// Member code.
+    pub member: MemberCode,
+    /// Best reachability among the member's nodes.
+    pub reachability: Reachability,
+    /// Start of the current state: when the oldest live link came up, when the last link went down, or when the member
+    /// was last seen. Null if it has not been seen since the process started.
+    pub since: Option<WallMs>,
+    /// Reason why there is no direct link, if known.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reason: Option<String>,
+    /// Time at which any of the member's nodes was last seen.
+    pub heard_at: Option<WallMs>,
+    /// Replication lag of this node behind the member's logs.
+    pub behind: ReplicationLag,
+    /// Number of the member's logs that are forked.
+    pub forks: u64,
+    /// Number of entries past those forks. All of them are stored and visible.
+    pub strays: u64,
+    /// Number of quarantined changes from the member's nodes.
+    pub quarantined: u64,
+    /// The member's nodes, sorted by key.
+    pub nodes: Vec<NodeStatus>,
+}
+
+/// Status of a node, possibly the local one, as seen by this node.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct NodeStatus {
+    /// Node key.
+    pub node: NodeKey,
+    /// Node name.
+    pub name: String,
+    /// Certificate of the node, in base64.
+    pub certificate: Option<String>,
+    /// Reachability of the node.
+    pub reachability: Reachability,
+    /// Start of the current reachability state. Null if the node has not been seen since the process started.
+    pub since: Option<WallMs>,
+    /// Reason why there is no direct link, if known.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reason: Option<String>,
+    /// Time at which the node's last announcement was received.
+    pub heard_at: Option<WallMs>,
+    /// Whether the node reports that its store accepts writes. Null if it has not been seen.
+    pub writable: Option<bool>,
+    /// The node's clock minus the local clock, in milliseconds, if measured on a link.
+    pub clock_ahead_ms: Option<i64>,
+}
+
+/// A forked log: its node signed two different entries with the same sequence number (equivocation).
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct ForkStatus {
+    /// Log id.
+    pub log: LogId,
+    /// Key of the node that signed both entries.
+    pub node: NodeKey,
+    /// Name of that node.
+    pub name: String,
+    /// Member that runs that node.
+    pub member: MemberCode,
+    /// Sequence number of the two entries.
+    pub seq: u64,
+    /// Number of stored entries at or after that sequence number.
+    pub strays: u64,
+    /// Whether the node is known to have switched to a new log.
+    pub settled: bool,
+}
+
+/// A quarantined change, which is stored but not applied.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct QuarantineStatus {
+    /// Log that contains the entry.
+    pub log: LogId,
+    /// Sequence number of the entry.
+    pub seq: Seq,
+    /// Index of the change within the entry. Null if the whole entry is quarantined.
+    pub index: Option<u16>,
+    /// Member whose node signed the entry.
+    pub member: MemberCode,
+    /// Key of the node that signed the entry.
+    pub node: NodeKey,
+    /// Machine-readable reason code.
+    pub reason: Cow<'static, str>,
+    /// Whether the cause is an internal error, in which case another software version may be able to apply the change.
+    pub is_fault: bool,
+    /// Time at which this node quarantined the change.
+    pub at: WallMs,
+}
+
+/// One incarnation of a node's store. Entries written within an incarnation are numbered without gaps.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct IncarnationStatus {
+    /// Incarnation id, in hexadecimal.
+    #[serde(with = "super::incarnation_hex")]
+    #[schemars(with = "String", regex(pattern = "^[0-9a-f]{16}$"))]
+    pub incarnation: Incarnation,
+    /// Time at which the incarnation began.
+    pub opened: WallMs,
+    /// Reason for starting the incarnation. Null for a store's first incarnation, or if an older version did not record
+    /// it.
+    pub reason: Option<String>,
+}
+
+/// Delivery state of a record across the federation.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct Reach {
+    /// Record id.
+    pub id: RecordId,
+    /// Delivery state at every member of the federation.
+    pub members: Vec<MemberReach>,
+}
+
+/// Delivery state of a record at one member.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct MemberReach {
+    /// Member code.
+    pub member: MemberCode,
+    /// Whether the member can read the record, as opposed to only relaying it. Readers are listed first.
+    pub reads: bool,
+    /// Whether at least one of the member's nodes reports having every change of the record that this node has.
+    pub holds: bool,
+    /// The member's nodes that report having the record.
+    pub nodes: Vec<NodeKey>,
+    /// Time at which the member was last seen.
+    pub heard_at: Option<WallMs>,
+    /// Delivery state at each known node of the member, sorted by key.
+    pub delivery: Vec<NodeReach>,
+}
+
+/// Delivery state of a record at one node, as known to this node.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct NodeReach {
+    /// Node key.
+    pub node: NodeKey,
+    /// Node name.
+    pub name: String,
+    /// Delivery state.
+    pub state: Delivery,
+    /// Number of entries that the node is missing from the logs that contain the record, up to the record's last entry.
+    /// 0 if it has the record. Null if the node has never been seen.
+    pub missing: Option<u64>,
+    /// Reachability of the node.
+    pub reachability: Reachability,
+    /// Start of the current reachability state. Null if the node has not been seen since the process started.
+    pub since: Option<WallMs>,
+    /// Time at which the node's last announcement was received.
+    pub heard_at: Option<WallMs>,
+}
+
+/// Whether a record has been delivered to a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum Delivery {
+    /// The node reports having every change of the record that this node has.
+    Holds,
+    /// The node was seen recently, but has not yet reported having the record.
+    Behind,
+    /// The node has not been seen recently, so it may or may not have the record.
+    Unknown,
+}

@@ -1,0 +1,145 @@
+//! The configuration and status of sinks.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use url::Url;
+use vatra_model::schema::enums::Tlp;
+use vatra_model::{RecordId, WallMs};
+
+/// The protocol that a sink uses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+#[expect(missing_docs, reason = "the variants are self-explanatory")]
+pub enum SinkKind {
+    Webhook,
+    Syslog,
+    Nats,
+    Email,
+}
+
+impl SinkKind {
+    /// Returns the name used in JSON.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            SinkKind::Webhook => "webhook",
+            SinkKind::Syslog => "syslog",
+            SinkKind::Nats => "nats",
+            SinkKind::Email => "email",
+        }
+    }
+}
+
+/// The destination and delivery options of a sink.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct SinkConfig {
+    /// The delivery protocol.
+    pub kind: SinkKind,
+    /// URL of the receiver. Use `https://` or `http://` for a webhook; `tls://` for syslog; `tls://` or `nats://` for
+    /// NATS; and `smtps://`, `starttls://` or `smtp://` for e-mail.
+    pub url: String,
+    /// The most restrictive TLP label that the sink may receive.
+    pub tlp: Tlp,
+    /// Credentials. For a webhook, `whsec_` or `whsk_` signing keys; each request is signed with all of them. For NATS
+    /// and e-mail, `user:password`. NATS also accepts a token.
+    #[serde(default)]
+    pub secrets: Vec<String>,
+    /// Whether a webhook may connect to loopback and private addresses.
+    #[serde(default)]
+    pub allow_private: bool,
+    /// Whether sealed and large records are sent in full. By default, only their identifying fields are sent.
+    #[serde(default)]
+    pub whole: bool,
+    /// Whether a webhook sends CloudEvents in binary content mode instead of structured mode.
+    #[serde(default)]
+    pub binary: bool,
+    /// PEM-encoded CA certificates to trust instead of the system's root certificates.
+    pub ca: Option<String>,
+    /// PEM-encoded client certificate and private key, for mutual TLS.
+    pub certificate: Option<String>,
+    /// Subject prefix for NATS. Defaults to `vatra`.
+    pub subject: Option<String>,
+    /// Sender address for e-mail.
+    pub from: Option<String>,
+    /// Recipient addresses for e-mail.
+    #[serde(default)]
+    pub to: Vec<String>,
+    /// Whether the sink receives the audit log of every node of the site instead of records. Requires `tlp` to be
+    /// `red`, because the log names records of every label. Not supported for e-mail.
+    #[serde(default)]
+    pub audit: bool,
+}
+
+impl fmt::Debug for SinkConfig {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:?} to {}", self.kind, self.receiver())
+    }
+}
+
+impl SinkConfig {
+    /// Returns the receiver's scheme, host and port. The rest of the URL is omitted, because a webhook's path is often
+    /// secret.
+    #[must_use]
+    pub fn receiver(&self) -> String {
+        Url::parse(&self.url).map(|url| url[..url::Position::AfterPort].to_owned()).unwrap_or_default()
+    }
+}
+
+/// A failed delivery.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Failure {
+    /// Time of the first failure.
+    pub since: WallMs,
+    /// Reason for the most recent failure.
+    pub reason: String,
+    /// For a dead letter that withdraws a record, such as a cancellation or an erasure, the type of that event.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub withdrawal: Option<String>,
+}
+
+/// Status of a sink. Secrets are omitted.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct SinkStatus {
+    /// Protocol of the sink.
+    pub kind: SinkKind,
+    /// Scheme, host and port of the receiver.
+    pub receiver: String,
+    /// Most restrictive TLP label that the sink receives.
+    pub tlp: Tlp,
+    /// Whether the sink receives the audit log instead of records. `failing` and `undeliverable` then describe only
+    /// this node.
+    pub audit: bool,
+    /// Whether the sink can receive sealed records. If not, it was created on a relay-only node, and only that node
+    /// delivers it.
+    pub sealed: bool,
+    /// The node and token that created the sink. The sink pauses when either is revoked.
+    pub created_by: SinkCreator,
+    /// Name of the node that delivers the sink. Absent while it is paused, or if no reachable node can deliver it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub delivered_by: Option<String>,
+    /// Whether only an administrator can resume the sink, because its creator was revoked or it was recovered from a
+    /// backup.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub needs_approval: bool,
+    /// Whether no reachable node is able to deliver the sink. `failing` gives this node's reason.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub undeliverable: bool,
+    /// The failure that is blocking delivery, if any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub failing: Option<Failure>,
+    /// Records that the receiver rejected.
+    pub dead_letters: BTreeMap<RecordId, Failure>,
+}
+
+/// The creator of a sink.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct SinkCreator {
+    /// Name of the node.
+    pub node: String,
+    /// Name of the API token on that node.
+    pub token: String,
+}

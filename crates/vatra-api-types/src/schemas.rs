@@ -1,0 +1,94 @@
+//! JSON Schema generation for the OpenAPI `components` section.
+
+use schemars::generate::SchemaSettings;
+use schemars::transform::RecursiveTransform;
+use schemars::{JsonSchema, Schema, SchemaGenerator};
+use serde_json::json;
+use serde_json::{Map, Value};
+
+/// Collects the schemas that operations refer to.
+///
+/// Requests and responses have separate generators, because a type's deserialised and serialised forms can differ, for
+/// example in which fields are optional.
+pub struct Schemas {
+    requests: SchemaGenerator,
+    responses: SchemaGenerator,
+}
+
+impl Default for Schemas {
+    fn default() -> Schemas {
+        Schemas::new()
+    }
+}
+
+impl Schemas {
+    /// Creates an empty collection.
+    #[must_use]
+    pub fn new() -> Schemas {
+        let settings = SchemaSettings::draft2020_12().with(|settings| {
+            settings.definitions_path = "/components/schemas".into();
+            settings.transforms.push(Box::new(RecursiveTransform(rewrite_pattern_properties)));
+            settings.transforms.push(Box::new(RecursiveTransform(collapse_enum)));
+        });
+        Schemas {
+            requests: settings.clone().for_deserialize().into_generator(),
+            responses: settings.for_serialize().into_generator(),
+        }
+    }
+
+    /// Returns the schema of `T` as a request body or parameter.
+    pub fn request<T: JsonSchema>(&mut self) -> Value {
+        transformed(&mut self.requests, SchemaGenerator::subschema_for::<T>)
+    }
+
+    /// Returns the schema of `T` as a response body.
+    pub fn response<T: JsonSchema>(&mut self) -> Value {
+        transformed(&mut self.responses, SchemaGenerator::subschema_for::<T>)
+    }
+
+    /// Returns all component schemas by name. A type used in both requests and responses appears once.
+    #[must_use]
+    pub fn into_components(mut self) -> Map<String, Value> {
+        let mut components = self.requests.take_definitions(true);
+        for (name, schema) in self.responses.take_definitions(true) {
+            let earlier = components.insert(name.clone(), schema.clone());
+            debug_assert!(earlier.is_none_or(|earlier| earlier == schema), "conflicting schemas are named {name}");
+        }
+        components
+    }
+}
+
+fn transformed(generator: &mut SchemaGenerator, make: fn(&mut SchemaGenerator) -> Schema) -> Value {
+    let mut schema = make(generator);
+    for transform in generator.transforms_mut() {
+        transform.transform(&mut schema);
+    }
+    schema.to_value()
+}
+
+/// Collapses a `oneOf` of documented constants into one string `enum`, moving their descriptions into a list.
+///
+/// Many client generators would otherwise create a separate type for each value.
+fn collapse_enum(schema: &mut Schema) {
+    let Some(Value::Array(variants)) = schema.get("oneOf") else { return };
+    let values: Option<Vec<Value>> = variants.iter().map(|variant| variant.get("const").cloned()).collect();
+    let Some(values) = values else { return };
+    let text = |schema: &Value| schema.get("description").and_then(Value::as_str).unwrap_or_default().to_owned();
+    let lines = variants.iter().zip(&values).map(|(variant, value)| format!("\n- `{}`: {}", value, text(variant)));
+    let description = lines.fold(text(schema.as_value()), |all, line| all + &line.replace('"', ""));
+    schema.remove("oneOf");
+    schema.insert("type".to_owned(), "string".into());
+    schema.insert("enum".to_owned(), values.into());
+    schema.insert("description".to_owned(), description.into());
+}
+
+/// Rewrites a single `patternProperties` entry as `propertyNames` and `additionalProperties`, which more client
+/// generators support.
+fn rewrite_pattern_properties(schema: &mut Schema) {
+    let Some(Value::Object(patterns)) = schema.get("patternProperties") else { return };
+    let Some((pattern, values)) = patterns.iter().next().filter(|_| patterns.len() == 1) else { return };
+    let (names, values) = (json!({"pattern": pattern}), values.clone());
+    schema.remove("patternProperties");
+    schema.insert("propertyNames".to_owned(), names);
+    schema.insert("additionalProperties".to_owned(), values);
+}

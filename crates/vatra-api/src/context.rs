@@ -1,0 +1,266 @@
+//! The configuration and shared state of the API, and the context of one request.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use axum::extract::Request;
+use axum::http::StatusCode;
+use bytes::Bytes;
+use futures::future::{BoxFuture, Shared};
+use parking_lot::Mutex;
+use prometheus_client::registry::Registry;
+use tokio::sync::Semaphore;
+use vatra_api_types::limits::{BODY_BYTES_MAX, BULK_LARGE_GROUPS_IN_FLIGHT};
+use vatra_api_types::{Endpoint, Problem, Query, RawRequest};
+use vatra_stream::Hub;
+
+use crate::inbox::InboxStorage;
+use crate::middleware::auth::{Authenticator, Rate, Token};
+use crate::middleware::body::{check_content_encoding, check_content_length, collect_body};
+use crate::middleware::cors::AllowedOrigins;
+use crate::middleware::login_codes::LoginCodes;
+use crate::middleware::metrics::ApiMetrics;
+use crate::middleware::pool::{Pool, Reservation};
+use crate::service::{Caller, Readiness, Service};
+use axum::body::HttpBody as _;
+use futures::FutureExt as _;
+
+/// API configuration.
+///
+/// The connection, request, search, bulk, bundle and memory limits are shared fairly between tokens. One token can use
+/// about half of a limit, and less while other tokens are using it. Requests beyond that share receive 503.
+#[derive(Clone, Debug)]
+pub struct ApiConfig {
+    /// Accepted bearer tokens. If empty, only routes that require no role are accessible.
+    pub tokens: Vec<Token>,
+    /// Web origins allowed to call the API, such as `https://console.example`.
+    ///
+    /// Requests from any other foreign origin are rejected. Requests without an `Origin` header are not affected.
+    pub origins: Vec<String>,
+    /// Directory for TAXII submissions, created on first use.
+    pub inbox: PathBuf,
+    /// Timeout for non-streaming requests. If too low, writes fail while the disk is busy.
+    pub request_timeout: Duration,
+    /// Timeout for receiving a request body. For bulk requests and bundle imports, the maximum idle time between
+    /// chunks.
+    pub body_timeout: Duration,
+    /// Maximum number of authenticated connections.
+    pub connections_max: usize,
+    /// Maximum number of concurrent non-streaming requests. A request counts only once its body has been received.
+    pub requests_max: usize,
+    /// Maximum number of concurrent searches that must read records.
+    pub searches_max: usize,
+    /// Maximum number of concurrent bulk requests.
+    pub bulk_max: usize,
+    /// Maximum number of concurrent bundle imports and exports.
+    pub bundles_max: usize,
+    /// Maximum bytes of buffered request bodies and unsent responses.
+    pub memory_max: usize,
+    /// Maximum size of an imported bundle, in bytes.
+    pub bundle_bytes_max: u64,
+    /// Sustained request rate per token, in requests per second. Excess requests receive 429.
+    pub token_requests_per_second: u32,
+    /// Burst size of the per-token rate limit, in requests.
+    pub token_requests_burst: u32,
+}
+
+impl Default for ApiConfig {
+    fn default() -> ApiConfig {
+        ApiConfig {
+            tokens: Vec::new(),
+            origins: Vec::new(),
+            inbox: "inbox".into(),
+            request_timeout: Duration::from_secs(30),
+            body_timeout: Duration::from_secs(30),
+            connections_max: 4096 + 1024,
+            requests_max: 1024,
+            searches_max: 16,
+            bulk_max: 16,
+            bundles_max: 4,
+            memory_max: 128 << 20,
+            bundle_bytes_max: 256 << 20,
+            token_requests_per_second: 100_000,
+            token_requests_burst: 100_000,
+        }
+    }
+}
+
+/// The HTTP API of one node. Clones share the same state.
+pub struct Api<S> {
+    pub(crate) shared: Arc<ApiState<S>>,
+}
+
+impl<S> Clone for Api<S> {
+    fn clone(&self) -> Api<S> {
+        Api { shared: Arc::clone(&self.shared) }
+    }
+}
+
+impl<S: Service> Api<S> {
+    /// Creates an API backed by `service`, with event streams served from `hub`.
+    ///
+    /// `metrics` must have been registered in `registry`, which also holds the node's metrics and is served at
+    /// `/metrics`.
+    #[must_use]
+    pub fn new(service: S, hub: Hub, config: ApiConfig, metrics: ApiMetrics, registry: Arc<Registry>) -> Api<S> {
+        let (tokens, origins) = (config.tokens, config.origins);
+        let config = ApiConfig { tokens: Vec::new(), origins: Vec::new(), ..config };
+        let rate = Rate { per_second: config.token_requests_per_second, burst: config.token_requests_burst.max(1) };
+        let pools = Pools {
+            connections: Pool::new("connections", config.connections_max),
+            subscribers: Pool::new("stream subscribers", hub.subscribers_max()),
+            requests: Pool::new("concurrent requests", config.requests_max),
+            searches: Pool::new("concurrent searches", config.searches_max),
+            bulk: Pool::new("concurrent bulk requests", config.bulk_max),
+            bundles: Pool::new("concurrent bundle transfers", config.bundles_max),
+            memory: Pool::new("bytes of buffered requests and responses", config.memory_max),
+        };
+        Api {
+            shared: Arc::new(ApiState {
+                service,
+                hub,
+                authenticator: Authenticator::new(&tokens, rate),
+                origins: AllowedOrigins::new(origins),
+                logins: LoginCodes::default(),
+                inbox: Arc::new(InboxStorage::new(config.inbox.clone())),
+                decisions: Arc::new(Semaphore::new(1)),
+                bundle_bytes_max: config.bundle_bytes_max.into(),
+                pools,
+                large_groups: Semaphore::new(BULK_LARGE_GROUPS_IN_FLIGHT),
+                readiness: Mutex::default(),
+                metrics,
+                registry,
+                config,
+            }),
+        }
+    }
+
+    /// Applies the tokens, origins and bundle size limit of `config`, and the hub's current subscriber limit, without a
+    /// restart.
+    ///
+    /// Streams opened with a token that was removed or changed are closed. All other settings are ignored.
+    pub fn reconfigure(&self, config: ApiConfig) {
+        let shared = &self.shared;
+        shared.authenticator.set_tokens(&config.tokens);
+        shared.origins.set(config.origins);
+        shared.bundle_bytes_max.store(config.bundle_bytes_max, Ordering::Relaxed);
+        shared.pools.subscribers.set_max(shared.hub.subscribers_max());
+    }
+
+    /// Returns the node's readiness. Probes are unauthenticated and not rate limited, so the result is cached.
+    pub(crate) fn readiness(&self) -> ReadinessCheck {
+        let mut latest = self.shared.readiness.lock();
+        match &*latest {
+            Some((at, check)) if at.elapsed() < READINESS_CACHE_TTL => check.clone(),
+            _ => {
+                let api = self.clone();
+                let check = async move { api.shared.service.readiness().await }.boxed().shared();
+                latest.insert((Instant::now(), check)).1.clone()
+            }
+        }
+    }
+}
+
+/// Time for which a readiness result is cached.
+const READINESS_CACHE_TTL: Duration = Duration::from_secs(1);
+
+type ReadinessCheck = Shared<BoxFuture<'static, Readiness>>;
+
+pub(crate) struct ApiState<S> {
+    pub(crate) service: S,
+    pub(crate) hub: Hub,
+    /// Startup configuration, without the tokens and origins. Reloadable settings are stored in their own fields.
+    pub(crate) config: ApiConfig,
+    pub(crate) bundle_bytes_max: AtomicU64,
+    pub(crate) metrics: ApiMetrics,
+    pub(crate) registry: Arc<Registry>,
+    readiness: Mutex<Option<(Instant, ReadinessCheck)>>,
+    pub(crate) pools: Pools,
+    /// Limits how many bulk groups with very large lines are processed concurrently.
+    pub(crate) large_groups: Semaphore,
+    pub(crate) authenticator: Authenticator,
+    pub(crate) logins: LoginCodes,
+    pub(crate) inbox: Arc<InboxStorage>,
+    /// Serialises the release and rejection of inbox submissions.
+    pub(crate) decisions: Arc<Semaphore>,
+    pub(crate) origins: AllowedOrigins,
+}
+
+/// Resource pools that are shared fairly between clients.
+pub(crate) struct Pools {
+    pub(crate) connections: Arc<Pool>,
+    pub(crate) subscribers: Arc<Pool>,
+    pub(crate) requests: Arc<Pool>,
+    pub(crate) searches: Arc<Pool>,
+    pub(crate) bulk: Arc<Pool>,
+    pub(crate) bundles: Arc<Pool>,
+    pub(crate) memory: Arc<Pool>,
+}
+
+/// An authenticated request, as passed to a handler.
+pub(crate) struct Call<S> {
+    pub(crate) api: Api<S>,
+    pub(crate) caller: Caller,
+    pub(crate) params: Vec<(String, String)>,
+    pub(crate) request: Request,
+    /// The buffered request body and its memory reservation, once received.
+    pub(crate) body: Option<(Bytes, Reservation)>,
+}
+
+impl<S: Service> Call<S> {
+    /// Returns the service behind the API.
+    pub(crate) fn service(&self) -> &S {
+        &self.api.shared.service
+    }
+
+    /// Returns the value of a path parameter, or an empty string if the route has no such parameter.
+    pub(crate) fn path_parameter(&self, name: &str) -> &str {
+        // The router has matched the route's path, so all of its parameters are present.
+        self.params.iter().find(|(key, _)| key == name).map_or("", |(_, value)| value)
+    }
+
+    /// Parses the query string.
+    pub(crate) fn query(&self) -> Result<Query, Problem> {
+        Query::parse(self.request.uri().query().unwrap_or_default())
+    }
+
+    /// Decodes the request for the route `E`. Its body must have been received, unless the route streams it.
+    pub(crate) fn decode<E: Endpoint>(&mut self) -> Result<E, Problem> {
+        let mut request = RawRequest {
+            route: E::ROUTE,
+            query: self.query()?,
+            path: std::mem::take(&mut self.params),
+            headers: std::mem::take(self.request.headers_mut()),
+            body: self.body.as_ref().map(|(bytes, _memory)| bytes.clone()).unwrap_or_default(),
+        };
+        let decoded = E::decode(&mut request);
+        *self.request.headers_mut() = request.headers;
+        decoded
+    }
+
+    /// Returns the request body without checking its content type.
+    pub(crate) async fn raw_body(&mut self) -> Result<Bytes, Problem> {
+        self.receive_body().await?;
+        Ok(self.body.as_ref().map(|(bytes, _memory)| bytes.clone()).unwrap_or_default())
+    }
+
+    /// Buffers the whole request body. Does nothing if it is already buffered.
+    pub(crate) async fn receive_body(&mut self) -> Result<(), Problem> {
+        if self.body.is_some() || self.request.body().is_end_stream() {
+            return Ok(());
+        }
+        check_content_encoding(self.request.headers())?;
+        check_content_length(&self.request, BODY_BYTES_MAX as u64)?;
+        let body = std::mem::take(self.request.body_mut());
+        let memory = self.api.shared.pools.memory.acquire(&self.caller, 0)?;
+        let timeout = self.api.shared.config.body_timeout;
+        let Ok(collected) = tokio::time::timeout(timeout, collect_body(body, memory)).await else {
+            let detail = format!("request body was not received within {} s", timeout.as_secs());
+            return Err(Problem::new(StatusCode::REQUEST_TIMEOUT, "timeout", "Request timeout", detail));
+        };
+        self.body = Some(collected?);
+        Ok(())
+    }
+}

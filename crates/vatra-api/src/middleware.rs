@@ -1,0 +1,10 @@
+//! The checks and limits that apply to every request: authentication, CORS, resource pools, auditing and metrics.
+
+pub(crate) mod audit;
+pub(crate) mod auth;
+pub(crate) mod body;
+pub(crate) mod connections;
+pub(crate) mod cors;
+pub(crate) mod login_codes;
+pub(crate) mod metrics;
+pub(crate) mod pool;

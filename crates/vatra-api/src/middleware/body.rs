@@ -1,0 +1,50 @@
+//! Limits on the size and encoding of request bodies.
+
+use axum::body::Body;
+use axum::extract::Request;
+use axum::http::StatusCode;
+use axum::http::header::{CONTENT_ENCODING, CONTENT_LENGTH, HeaderMap};
+use bytes::{Bytes, BytesMut};
+use vatra_api_types::Problem;
+use vatra_api_types::limits::BODY_BYTES_MAX;
+
+use crate::middleware::pool::Reservation;
+use http_body_util::BodyExt as _;
+
+/// Reads `body` to the end, reserving memory for the bytes actually received rather than for the declared length.
+pub(crate) async fn collect_body(mut body: Body, mut memory: Reservation) -> Result<(Bytes, Reservation), Problem> {
+    let mut bytes = BytesMut::new();
+    while let Some(frame) = body.frame().await {
+        let frame = frame.map_err(|_broken| Problem::bad_request("request body was truncated"))?;
+        let Ok(data) = frame.into_data() else { continue };
+        if bytes.len() + data.len() > BODY_BYTES_MAX {
+            return Err(Problem::too_large("request body", BODY_BYTES_MAX as u64));
+        }
+        memory.grow(data.len())?;
+        bytes.extend_from_slice(&data);
+    }
+    Ok((bytes.freeze(), memory))
+}
+
+/// Rejects a request whose `Content-Length` exceeds `bytes_max`, before any of the body is read.
+pub(crate) fn check_content_length(request: &Request, bytes_max: u64) -> Result<(), Problem> {
+    let declared = request.headers().get(CONTENT_LENGTH).and_then(|value| value.to_str().ok());
+    match declared.and_then(|text| text.parse::<u64>().ok()) {
+        Some(bytes) if bytes > bytes_max => Err(Problem::too_large("request body", bytes_max)),
+        _ => Ok(()),
+    }
+}
+
+/// Rejects compressed bodies, to prevent decompression bombs.
+pub(crate) fn check_content_encoding(headers: &HeaderMap) -> Result<(), Problem> {
+    match headers.get(CONTENT_ENCODING) {
+        Some(encoding) if encoding != "identity" => Err(Problem::new(
+            StatusCode::UNSUPPORTED_MEDIA_TYPE,
+            "unsupported",
+            "Unsupported media type",
+            "compressed request bodies are not supported",
+        )
+        .with_field("Content-Encoding")),
+        _ => Ok(()),
+    }
+}

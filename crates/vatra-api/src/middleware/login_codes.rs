@@ -1,0 +1,72 @@
+//! One-time login codes, which sign a browser in without the user copying a token.
+//!
+//! An authenticated client requests a code and opens the console with it. The page then exchanges the code for that
+//! client's token. A code is single-use, expires after a minute and is kept only in memory.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use sha2::Digest as _;
+use sha2::Sha256;
+use subtle::ConstantTimeEq as _;
+
+/// Lifetime of a login code.
+pub(crate) const CODE_TTL: Duration = Duration::from_secs(60);
+
+/// Maximum number of outstanding codes. The oldest is evicted when the limit is reached.
+const CODES_MAX: usize = 64;
+
+/// Outstanding login codes.
+#[derive(Default)]
+pub(crate) struct LoginCodes(Mutex<Vec<PendingLogin>>);
+
+impl LoginCodes {
+    pub(crate) fn login(&self, code: &str, token: &[u8], now: Instant) {
+        let mut pending = self.0.lock();
+        pending.retain(|offer| offer.expires_at > now);
+        if pending.len() >= CODES_MAX {
+            pending.remove(0);
+        }
+        pending.push(PendingLogin {
+            sha256: Sha256::digest(code).into(),
+            token: token.into(),
+            expires_at: now + CODE_TTL,
+        });
+    }
+
+    pub(crate) fn redeem(&self, code: &str, now: Instant) -> Option<Arc<[u8]>> {
+        let presented: [u8; 32] = Sha256::digest(code).into();
+        let mut pending = self.0.lock();
+        pending.retain(|login| login.expires_at > now);
+        let index = pending.iter().position(|login| bool::from(login.sha256.ct_eq(&presented)))?;
+        Some(pending.remove(index).token)
+    }
+}
+
+struct PendingLogin {
+    sha256: [u8; 32],
+    token: Arc<[u8]>,
+    expires_at: Instant,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn login_code_is_single_use_and_expires() {
+        let (logins, now) = (LoginCodes::default(), Instant::now());
+        logins.login("one", b"token", now);
+        assert_eq!(logins.redeem("other", now), None);
+        assert_eq!(logins.redeem("one", now).as_deref(), Some(&b"token"[..]));
+        assert_eq!(logins.redeem("one", now), None, "code was already used");
+        logins.login("two", b"token", now);
+        assert_eq!(logins.redeem("two", now + CODE_TTL), None, "code has expired");
+        for number in 0..=CODES_MAX {
+            logins.login(&number.to_string(), b"token", now);
+        }
+        assert_eq!(logins.redeem("0", now), None, "oldest code was evicted");
+        assert!(logins.redeem("1", now).is_some());
+    }
+}

@@ -1,0 +1,94 @@
+//! Handlers for the state and maintenance of the node, its metrics and probes, and the OpenAPI document.
+
+mod metrics;
+
+use std::time::Duration;
+
+use axum::http::StatusCode;
+use vatra_api_types::routes::{
+    Diagnose, ListLogs, Live, ReadMetrics, ReadOpenapi, ReadStatus, Ready, Reload, WriteSnapshot,
+};
+use vatra_api_types::{Diagnosis, Logs, Problem, Raw, ReloadResult, StatusResponse, StreamsStatus};
+use vatra_model::Seq;
+
+use crate::context::Call;
+use crate::response::{Handled, JSON, Reply};
+use crate::service::{LogsQuery, Service};
+use std::sync::LazyLock;
+
+use self::metrics::{Format, sink_metrics, status_metrics};
+
+/// Maximum time that a readiness probe waits for the node.
+const READINESS_TIMEOUT: Duration = Duration::from_secs(5);
+
+pub(crate) async fn status<S: Service>(call: Call<S>, _: ReadStatus) -> Handled<StatusResponse> {
+    let status = call.service().status(&call.caller).await?;
+    let hub = call.api.shared.hub.stats();
+    let streams = StreamsStatus { subscribers: hub.subscribers, lagged: hub.lagged_count, refused: hub.rejected_count };
+    Ok(Reply::json(&StatusResponse { status, streams }))
+}
+
+pub(crate) async fn diagnose<S: Service>(call: Call<S>, _: Diagnose) -> Handled<Diagnosis> {
+    Ok(Reply::json(&call.service().diagnosis(&call.caller).await?))
+}
+
+pub(crate) async fn logs<S: Service>(call: Call<S>, ListLogs { node, log, seq, from }: ListLogs) -> Handled<Logs> {
+    match (log, seq.or(from)) {
+        (Some(_), None) => return Err(Problem::parameter("seq", "seq or from is required when log is given")),
+        (None, Some(_)) => return Err(Problem::parameter("log", "log is required when seq or from is given")),
+        _ => {}
+    }
+    let query = LogsQuery { node, entry: log.zip(seq.map(Seq)), count_from: log.zip(from.map(Seq)) };
+    let logs = call.service().logs(query).await?;
+    Ok(Reply::json(&Logs { logs }))
+}
+
+pub(crate) async fn reload<S: Service>(call: Call<S>, _: Reload) -> Handled<ReloadResult> {
+    Ok(Reply::json(&call.service().reload(&call.caller).await?))
+}
+
+pub(crate) async fn snapshot<S: Service>(call: Call<S>, _: WriteSnapshot) -> Handled<Raw> {
+    // Log first, because the snapshot is written even if the client disconnects.
+    call.service().audit_snapshot(&call.caller);
+    call.service().write_snapshot().await?;
+    Ok(Reply::encoded(JSON, "{}"))
+}
+
+pub(crate) async fn openapi<S: Service>(_: Call<S>, _: ReadOpenapi) -> Handled<Raw> {
+    static DOCUMENT: LazyLock<String> = LazyLock::new(|| crate::openapi::document().to_string());
+    Ok(Reply::encoded(JSON, DOCUMENT.as_str()))
+}
+
+pub(crate) async fn metrics<S: Service>(call: Call<S>, _: ReadMetrics) -> Handled<Raw> {
+    let shared = &call.api.shared;
+    shared.metrics.update_stream_stats(shared.hub.stats());
+    // Serve the registered metrics even if the node cannot report its status.
+    let status = call.service().status(&call.caller).await.map(|status| status_metrics(&status)).unwrap_or_default();
+    let format = Format::negotiate(call.request.headers());
+    let text = format.encode(&[&shared.registry, &status, &sink_metrics(call.service().subscriptions())]);
+    Ok(Reply::encoded(format.media_type(), text.map_err(|_| Problem::fault("failed to encode metrics"))?))
+}
+
+pub(crate) async fn live<S: Service>(_: Call<S>, _: Live) -> Handled<Raw> {
+    Ok(Reply::encoded("text/plain", "live\n"))
+}
+
+pub(crate) async fn ready<S: Service>(call: Call<S>, Ready { max_lag }: Ready) -> Handled<Raw> {
+    let Ok(readiness) = tokio::time::timeout(READINESS_TIMEOUT, call.api.readiness()).await else {
+        return Err(not_ready("timed out waiting for the node's readiness state".to_owned()));
+    };
+    let behind = readiness.behind_seconds;
+    if !readiness.is_serving {
+        return Err(not_ready("the node is not serving requests".to_owned()));
+    }
+    match max_lag {
+        Some(max) if behind > max => {
+            Err(not_ready(format!("replication lag is {behind} s, which exceeds max_lag of {max} s")))
+        }
+        _ => Ok(Reply::encoded("text/plain", "ready\n")),
+    }
+}
+
+fn not_ready(detail: String) -> Problem {
+    Problem::new(StatusCode::SERVICE_UNAVAILABLE, "not-ready", "Not ready", detail).with_retry_after(1)
+}

@@ -1,0 +1,37 @@
+//! Handlers for the local quarantine of a member or a node.
+
+use vatra_api_types::routes::{ListQuarantine, QuarantineOrigin, ReleaseOrigin};
+use vatra_api_types::{Problem, QuarantineBody, QuarantinedOrigins, check_reason};
+
+use crate::context::Call;
+use crate::response::{Handled, Reply};
+use crate::service::Service;
+
+pub(crate) async fn list<S: Service>(call: Call<S>, _: ListQuarantine) -> Handled<QuarantinedOrigins> {
+    let items = call.service().quarantined(&call.caller).await?;
+    Ok(Reply::json(&QuarantinedOrigins { items }))
+}
+
+pub(crate) async fn add<S: Service>(
+    call: Call<S>,
+    QuarantineOrigin { body }: QuarantineOrigin,
+) -> Handled<QuarantinedOrigins> {
+    let detail = audit_detail(&body)?;
+    call.service().quarantine(&call.caller, &body.origin, body.reason.unwrap_or_default()).await?;
+    Ok(list(call, ListQuarantine {}).await?.with_audit_detail(detail))
+}
+
+pub(crate) async fn release<S: Service>(
+    call: Call<S>,
+    ReleaseOrigin { body }: ReleaseOrigin,
+) -> Handled<QuarantinedOrigins> {
+    let detail = audit_detail(&body)?;
+    call.service().release_origin(&body.origin).await?;
+    Ok(list(call, ListQuarantine {}).await?.with_audit_detail(detail))
+}
+
+/// Validates the reason, and describes the request for the audit log.
+fn audit_detail(QuarantineBody { origin, reason }: &QuarantineBody) -> Result<String, Problem> {
+    let Some(reason) = reason else { return Ok(origin.clone()) };
+    check_reason(reason).map(|()| format!("{origin}: {reason}"))
+}

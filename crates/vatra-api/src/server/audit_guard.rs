@@ -1,0 +1,164 @@
+//! Audit logging of the outcome of each request: changes, refusals, and reads of the record that the path names.
+
+use axum::http::StatusCode;
+use axum::response::Response;
+use vatra_api_types::routes::Operation;
+use vatra_api_types::{Access, Problem, Role, Route};
+use vatra_model::RecordId;
+
+use crate::context::{ApiState, Call};
+use crate::middleware::audit::{audit_reads, audit_reads_by_id};
+use crate::response::AuditDetail;
+use crate::service::{AuditClass, AuditEvent, Caller, Service, is_restricted};
+
+/// Maximum length of a path parameter in an event, in bytes.
+const PARAMETER_BYTES_MAX: usize = 160;
+
+/// Guard that audits a request in progress.
+///
+/// If dropped before `end`, for example because the client disconnected, it logs a write with the outcome `unknown`.
+pub(crate) struct AuditGuard<'s, S: Service> {
+    state: &'s ApiState<S>,
+    route: &'static Route,
+    caller: Caller,
+    /// The objects that the request names.
+    objects: Vec<String>,
+    /// Whether the request must be logged even if it is not refused, and has not been logged yet.
+    is_pending: bool,
+}
+
+impl<'s, S: Service> AuditGuard<'s, S> {
+    pub(crate) fn begin(state: &'s ApiState<S>, route: &'static Route, call: &Call<S>) -> Self {
+        let is_pending = match route.operation {
+            // The console requests this route first after any kind of sign-in.
+            Operation::ReadMe => true,
+            Operation::Login | Operation::AcknowledgeStream => false,
+            _ => !call.request.method().is_safe(),
+        };
+        let objects = match route.operation {
+            // Omit external ids, which could reveal the subject of a sealed alert.
+            Operation::PutAlert => Vec::new(),
+            Operation::FollowStream | Operation::FollowStreamLines => {
+                let name = call.query().and_then(|mut query| query.take::<String>("name"));
+                name.iter().flatten().map(|name| object_name(name)).collect()
+            }
+            _ => call.params.iter().map(|(_, value)| object_name(value)).collect(),
+        };
+        AuditGuard { state, route, caller: call.caller.clone(), objects, is_pending }
+    }
+
+    /// Logs the outcome of the request. Malformed requests and requests for objects that do not exist are not logged.
+    ///
+    /// Successful operator and admin actions are flushed to disk before the response is sent. Other requests do not
+    /// wait for the flush.
+    pub(crate) async fn end(mut self, result: &mut Result<Response, Problem>) {
+        let is_pending = std::mem::take(&mut self.is_pending);
+        match result {
+            Ok(response) if !response.status().is_success() => {}
+            // The node audits these itself, with the record ids.
+            Ok(_) if matches!(self.route.operation, Operation::CreateAlert | Operation::PutAlert) => {}
+            Ok(response) if is_pending => {
+                let location = response.headers().get("location").and_then(|path| path.to_str().ok());
+                self.objects.extend(location.and_then(|path| path.rsplit('/').next()).map(str::to_owned));
+                self.objects.extend(response.extensions_mut().remove().map(|AuditDetail(detail)| detail));
+                self.log_action("done");
+                if self.requires(Role::Operator) {
+                    self.state.service.flush_audit().await;
+                }
+            }
+            Ok(_) => self.log_read(),
+            Err(problem) => match problem.status {
+                StatusCode::FORBIDDEN => self.log_refusal("forbidden"),
+                StatusCode::CONFLICT | StatusCode::TOO_MANY_REQUESTS => self.log_refusal("failed"),
+                StatusCode::NOT_FOUND => {
+                    let (operation, path) = (self.route.operation, self.objects.first());
+                    let Some(path) = path else { return };
+                    if let Some(object) = super::hidden_objects::find(self.state, &self.caller, operation, path).await {
+                        self.objects = vec![object];
+                        self.log("forbidden", AuditClass::Restricted);
+                    }
+                }
+                // This response contains the current state of the record.
+                StatusCode::PRECONDITION_FAILED => {
+                    audit_reads_by_id(&self.state.service, &self.caller, "readCurrentVersion", self.record());
+                }
+                status if status.is_server_error() && is_pending => self.log_action("unknown"),
+                _ => {}
+            },
+        }
+    }
+
+    fn requires(&self, role: Role) -> bool {
+        matches!(self.route.access, Access::Role(required) if required >= role)
+    }
+
+    /// Returns the record that the path names.
+    fn record(&self) -> Option<RecordId> {
+        self.objects.first()?.parse().ok()
+    }
+
+    fn log_read(&self) {
+        let action = match self.route.operation {
+            Operation::ReadAlert => "readAlert",
+            Operation::ReadAlertIndicators => "readAlertIndicators",
+            Operation::ReadAlertHistory => "readAlertHistory",
+            Operation::ReadAlertReach => "readAlertReach",
+            Operation::ReadContact => "readContact",
+            _ => return,
+        };
+        let (service, Some(record)) = (&self.state.service, self.record()) else { return };
+        // The history of a sealed alert can contain changes that were made under a stricter label than the current one.
+        if self.route.operation == Operation::ReadAlertHistory
+            && service.summary_of(record).is_some_and(|summary| summary.is_sealed)
+        {
+            audit_reads(service, &self.caller, action, [(record, self.caller.clearance())]);
+        } else {
+            audit_reads_by_id(service, &self.caller, action, [record]);
+        }
+    }
+
+    fn log_action(&mut self, outcome: &'static str) {
+        // A contributor could otherwise write without limit by abandoning requests for objects that do not exist.
+        let is_plausible = outcome == "done"
+            || self.objects.is_empty()
+            || self.requires(Role::Operator)
+            || self.record().is_some_and(|record| self.state.service.summary_of(record).is_some());
+        let is_essential = is_plausible && self.requires(Role::Contributor);
+        self.log(outcome, if is_essential { AuditClass::Essential } else { AuditClass::Routine });
+    }
+
+    fn log_refusal(&mut self, outcome: &'static str) {
+        let summary = self.record().and_then(|record| self.state.service.summary_of(record));
+        let is_restricted = summary.is_some_and(|summary| is_restricted(summary.tlp));
+        self.log(outcome, if is_restricted { AuditClass::Restricted } else { AuditClass::Routine });
+    }
+
+    fn log(&mut self, outcome: &'static str, class: AuditClass) {
+        let action = match self.route.operation {
+            Operation::ReadMe => "signIn".to_owned(),
+            operation => operation.id(),
+        };
+        let event =
+            AuditEvent { actor: self.caller.actor(), action, outcome, subjects: std::mem::take(&mut self.objects) };
+        self.state.service.audit_request(event, class, self.caller.source());
+    }
+}
+
+impl<S: Service> Drop for AuditGuard<'_, S> {
+    fn drop(&mut self) {
+        if self.is_pending {
+            self.log_action("unknown");
+        }
+    }
+}
+
+/// Returns a request parameter in a form that is safe to log. Text that cannot name an object is replaced, so that a
+/// client cannot write lines or other subjects of its own.
+fn object_name(text: &str) -> String {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_./".contains(&byte);
+    match text.parse::<RecordId>() {
+        Ok(record) => record.to_string(),
+        Err(_) if text.len() <= PARAMETER_BYTES_MAX && text.bytes().all(is_plain) => text.to_owned(),
+        Err(_) => "(invalid)".to_owned(),
+    }
+}

@@ -1,0 +1,272 @@
+//! The router and the request pipeline.
+//!
+//! Every routed request passes through the same steps: origin check, authentication, role check, concurrency limit and
+//! handler. The outcome is then audited and counted.
+
+use std::collections::BTreeMap;
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
+use std::time::Instant;
+
+use axum::Router;
+use axum::body::Body;
+use axum::extract::rejection::RawPathParamsRejection;
+use axum::extract::{RawPathParams, Request, State};
+use axum::http::header::{AUTHORIZATION, HeaderMap};
+use axum::http::{Method, StatusCode, Uri};
+use axum::response::Response;
+use axum::routing::{MethodFilter, MethodRouter, any, on};
+use futures::future::BoxFuture;
+use vatra_api_types::limits::SMALL_RESPONSE_BYTES;
+use vatra_api_types::routes::{Operation, ROUTES};
+use vatra_api_types::{Access, Endpoint, Problem, RequestClass, Role, Route};
+use vatra_model::schema::enums::Tlp;
+
+use crate::context::{Api, ApiState, Call, Pools};
+use crate::middleware::audit::{audit_failed_authentication, with_source};
+use crate::middleware::auth::basic_as_bearer;
+use crate::middleware::connections::Connection;
+use crate::response::{Handled, problem_response};
+use crate::server::audit_guard::AuditGuard;
+use crate::service::{Caller, Service};
+use axum::body::HttpBody as _;
+use futures::FutureExt as _;
+use http_body_util::BodyExt as _;
+use vatra_api_types::routes;
+
+use crate::routes::*;
+
+/// Path prefixes defined by other specifications (TAXII and feeds), routed for any method.
+const PREFIX_ROUTES: &[Route] = &[
+    prefix_route("/taxii2", Operation::Taxii),
+    prefix_route("/api/ops", Operation::Taxii),
+    prefix_route("/api/exercise", Operation::Taxii),
+    prefix_route("/feeds", Operation::Feed),
+];
+
+const fn prefix_route(path: &'static str, operation: Operation) -> Route {
+    let (access, class) = (Access::Role(Role::Subscriber), RequestClass::Standard);
+    Route { method: Method::GET, path, access, operation, class, summary: "", describe: |_| {} }
+}
+
+impl<S: Service> Api<S> {
+    /// Builds the router from the route table and the console files. Unknown paths and methods return problem
+    /// documents.
+    pub(crate) fn router(&self) -> Router {
+        let mut paths: BTreeMap<&str, MethodRouter<Api<S>>> = BTreeMap::new();
+        let handler = |route| {
+            move |State(api): State<Api<S>>, params: Result<RawPathParams, RawPathParamsRejection>, request: Request| {
+                api.handle(route, params, request)
+            }
+        };
+        for &route in ROUTES {
+            let filter =
+                MethodFilter::try_from(route.method.clone()).expect("the route table uses only standard methods");
+            let methods = paths.remove(route.path).unwrap_or_default();
+            paths.insert(route.path, methods.merge(on(filter, handler(route))));
+        }
+        let mut router = Router::new();
+        for (path, methods) in paths {
+            let allowed = allowed_methods(path);
+            let other_method = async move |State(api): State<Api<S>>, method: Method, headers: HeaderMap| {
+                let preflight = (method == Method::OPTIONS).then(|| api.shared.origins.preflight(&headers, &allowed));
+                preflight.flatten().ok_or_else(|| problem_response(&Problem::method_not_allowed(&allowed)))
+            };
+            router = router.route(path, methods.fallback(other_method));
+        }
+        for tree in PREFIX_ROUTES {
+            for end in ["", "/", "/{*rest}"] {
+                router = router.route(&format!("{}{end}", tree.path), any(handler(tree)));
+            }
+        }
+        router.merge(crate::console::router()).fallback(no_such_route).with_state(self.clone())
+    }
+
+    /// Handles a request to `route`, converting errors and panics into responses.
+    async fn handle(
+        self,
+        route: &'static Route,
+        params: Result<RawPathParams, RawPathParamsRejection>,
+        mut request: Request,
+    ) -> Response {
+        let accepts_basic_auth = matches!(route.operation, Operation::Taxii | Operation::Feed);
+        if accepts_basic_auth {
+            basic_as_bearer(request.headers_mut());
+        }
+        let started = Instant::now();
+        let shared = Arc::clone(&self.shared);
+        let cors_headers = shared.origins.response_headers(request.headers());
+        let outcome = AssertUnwindSafe(self.authenticate_and_execute(route, params, request)).catch_unwind().await;
+        let mut response = match outcome {
+            Ok(Ok(response)) => response,
+            Ok(Err(problem)) => {
+                if problem.status.is_server_error() {
+                    tracing::warn!(route = route.path, method = %route.method, %problem, "request failed");
+                }
+                if route.operation == Operation::Taxii {
+                    crate::taxii::error_response(&problem)
+                } else {
+                    problem_response(&problem)
+                }
+            }
+            Err(_panic) => {
+                // The panic hook has already logged the message and location.
+                shared.metrics.panics.inc();
+                problem_response(&Problem::fault("internal error while handling the request"))
+            }
+        };
+        if accepts_basic_auth && response.status() == StatusCode::UNAUTHORIZED {
+            response
+                .headers_mut()
+                .append("www-authenticate", axum::http::HeaderValue::from_static("Basic realm=\"vatra\""));
+        }
+        response.headers_mut().extend(cors_headers);
+        shared.metrics.observe(route, response.status(), started.elapsed());
+        response
+    }
+
+    /// Checks the origin, authenticates the client and executes the request, recording it in the audit log.
+    async fn authenticate_and_execute(
+        self,
+        route: &'static Route,
+        params: Result<RawPathParams, RawPathParamsRejection>,
+        request: Request,
+    ) -> Result<Response, Problem> {
+        let shared = Arc::clone(&self.shared);
+        let connection: Option<Connection> = request.extensions().get().cloned();
+        let is_encrypted = connection.as_ref().is_some_and(Connection::is_encrypted);
+        let source = connection.as_ref().map(Connection::source);
+        shared.origins.check(request.headers(), is_encrypted).inspect_err(|_| {
+            audit_failed_authentication(&shared.service, source, route.operation, "origin not allowed");
+        })?;
+        let caller = match route.access {
+            Access::Open => Caller::new("", Role::Subscriber, Tlp::Clear),
+            Access::Role(_) => shared.authenticate_client(route, request.headers(), connection).await?,
+        };
+        let params = params.map_err(|_| Problem::bad_request("request path is not valid UTF-8"))?;
+        let params = params.iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
+        let call = Call { api: self, caller: caller.connected_from(source), params, request, body: None };
+        let audit = AuditGuard::begin(&shared, route, &call);
+        let mut result = with_source(source, Api::execute(&shared, route, call)).await;
+        audit.end(&mut result).await;
+        result
+    }
+
+    /// Checks the client's role, applies the route's concurrency limit and timeout, and runs the handler.
+    async fn execute(shared: &ApiState<S>, route: &Route, mut call: Call<S>) -> Result<Response, Problem> {
+        let caller = call.caller.clone();
+        if let Access::Role(role) = route.access
+            && let Err(problem) = caller.check_role(role)
+        {
+            shared.metrics.auth_rejections.inc();
+            return Err(problem);
+        }
+        let _slot = match route.class {
+            RequestClass::Probe => None,
+            RequestClass::Standard => {
+                // Read the whole body before taking a request slot, so that slow uploads cannot exhaust the pool.
+                call.receive_body().await?;
+                Some(shared.pools.requests.acquire(&caller, 1)?)
+            }
+            RequestClass::Slow => {
+                call.receive_body().await?;
+                return dispatch(call, route.operation).await;
+            }
+            RequestClass::Upload => return dispatch(call, route.operation).await,
+            RequestClass::Subscription => {
+                let slot = shared.pools.subscribers.acquire(&caller, 1)?;
+                let response = dispatch(call, route.operation).await?;
+                // The body owns the slot, so the slot is released when the stream ends.
+                return Ok(response.map(|body| Body::new(body.map_frame(move |frame| slot.while_held(frame)))));
+            }
+        };
+        match tokio::time::timeout(shared.config.request_timeout, dispatch(call, route.operation)).await {
+            Ok(result) => shared.pools.charge_response(&caller, result?).await,
+            Err(_elapsed) => {
+                let seconds = shared.config.request_timeout.as_secs();
+                let detail = format!("request timed out after {seconds} s; a write may or may not have been committed");
+                Err(Problem::busy(detail).with_remedy("retry with the same Idempotency-Key"))
+            }
+        }
+    }
+}
+
+impl<S: Service> ApiState<S> {
+    /// Authenticates a request and counts its connection against the client's share.
+    ///
+    /// Failed attempts are delayed to slow down token guessing.
+    async fn authenticate_client(
+        &self,
+        route: &Route,
+        headers: &HeaderMap,
+        connection: Option<Connection>,
+    ) -> Result<Caller, Problem> {
+        let caller = match self.authenticator.authenticate(headers) {
+            Ok(caller) => caller,
+            Err(problem) => {
+                self.metrics.auth_rejections.inc();
+                if problem.status == StatusCode::UNAUTHORIZED {
+                    // Log before the delay, because a client that disconnects cancels this future.
+                    let reason = if headers.contains_key(AUTHORIZATION) { "invalid token" } else { "no token" };
+                    let source = connection.as_ref().map(Connection::source);
+                    audit_failed_authentication(&self.service, source, route.operation, reason);
+                    tokio::time::sleep(self.authenticator.throttle_failure()).await;
+                }
+                return Err(problem);
+            }
+        };
+        if let Some(connection) = connection {
+            connection.assign_to(&caller, &self.pools.connections)?;
+        }
+        Ok(caller)
+    }
+}
+
+impl Pools {
+    /// Charges a large buffered response to the client's memory share until it has been sent.
+    async fn charge_response(&self, caller: &Caller, response: Response) -> Result<Response, Problem> {
+        let bytes = response.body().size_hint().exact().and_then(|bytes| usize::try_from(bytes).ok());
+        let Some(bytes) = bytes.filter(|bytes| *bytes > SMALL_RESPONSE_BYTES) else { return Ok(response) };
+        let share = self.memory.acquire(caller, bytes)?;
+        let (head, body) = response.into_parts();
+        let body = body.collect().await.map_err(|_| Problem::fault("failed to read the response body"))?;
+        Ok(Response::from_parts(head, share.attach(body.to_bytes()).into()))
+    }
+}
+
+macro_rules! dispatch {
+    ($($route:ident => $handler:path,)+) => {
+        /// Calls the handler for `operation`.
+        ///
+        /// Each handler's future is boxed separately. A combined future would be as large as the largest one, and is moved
+        /// several times.
+        fn dispatch<S: Service>(call: Call<S>, operation: Operation) -> BoxFuture<'static, Result<Response, Problem>> {
+            match operation {
+                $(Operation::$route => run::<S, routes::$route, _>(call, $handler).boxed(),)+
+                Operation::Taxii => crate::taxii::serve(call).boxed(),
+                Operation::Feed => crate::feeds::serve(call).boxed(),
+            }
+        }
+    };
+}
+
+vatra_api_types::handlers!(dispatch);
+
+/// Decodes the request and runs `handler`, whose types must be those that the route `E` declares.
+async fn run<S: Service, E: Endpoint, F: Future<Output = Handled<E::Response>>>(
+    mut call: Call<S>,
+    handler: impl FnOnce(Call<S>, E) -> F,
+) -> Result<Response, Problem> {
+    let request = call.decode()?;
+    Ok(handler(call, request).await?.0)
+}
+
+fn allowed_methods(path: &str) -> String {
+    let methods: Vec<&str> = ROUTES.iter().filter(|route| route.path == path).map(|r| r.method.as_str()).collect();
+    methods.join(", ")
+}
+
+async fn no_such_route(uri: Uri) -> Response {
+    let path: String = uri.path().chars().take(120).collect();
+    problem_response(&Problem::not_found(format!("no route matches {path}")).with_remedy("see /api/v1/openapi.json"))
+}

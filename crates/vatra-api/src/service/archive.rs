@@ -1,0 +1,109 @@
+//! Read access to records in order of last modification, for TAXII and the feeds.
+
+use std::sync::Arc;
+
+use vatra_api_types::{Problem, ServiceError};
+use vatra_formats::export::{History, Publication, Publisher, RECORD_PREFIX_BYTES};
+use vatra_model::schema::enums::Tlp;
+use vatra_model::view::{Summary, View};
+use vatra_model::{RecordId, RecordKind, WallMs};
+
+/// Access to the records that TAXII and the feeds export.
+pub trait ArchiveService {
+    /// Returns the record archive that backs TAXII and the feeds.
+    fn archive(&self) -> Arc<dyn Archive>;
+}
+
+/// A node's records, ordered by the time of their last change on this node.
+///
+/// Methods perform blocking disk I/O and must not be called on an async worker thread.
+pub trait Archive: Send + Sync {
+    /// Returns the identity under which this node publishes records.
+    fn publisher(&self) -> Publisher;
+
+    /// Lists the records that the client may read, or may previously have read, in order of last change.
+    fn select(&self, query: &ArchiveQuery<'_>) -> Vec<ArchiveEntry>;
+
+    /// Returns the date after which to continue for a client that has read up to `cursor`, or `None` if `cursor` is valid.
+    ///
+    /// A cursor is invalid if it comes from a clock that was ahead. The client then receives some records again.
+    fn replace_cursor(&self, cursor: WallMs) -> Option<WallMs>;
+
+    /// Reads a record for export.
+    ///
+    /// A record that now exceeds `clearance` is returned as a tombstone: ended and without content. Returns `None` for
+    /// a corrupt record, which is listed again once it has been repaired.
+    ///
+    /// # Errors
+    /// Returns an error if the disk read fails.
+    fn read(&self, entry: &ArchiveEntry, clearance: Tlp) -> Result<Option<ExportedRecord>, ServiceError>;
+}
+
+/// Query for [`Archive::select`].
+pub struct ArchiveQuery<'a> {
+    /// Record kind: alerts or contacts.
+    pub kind: RecordKind,
+    /// Whether to list exercise records instead of operational records.
+    pub is_exercise: bool,
+    /// TLP clearance of the client.
+    pub clearance: Tlp,
+    /// Additional predicate that entries must satisfy.
+    pub predicate: &'a dyn Fn(&ArchiveEntry) -> bool,
+    /// Whether to list the most recently changed record first.
+    pub newest_first: bool,
+    /// Maximum number of entries to return.
+    pub limit: usize,
+}
+
+/// Index entry for a record, available without reading the record.
+#[derive(Clone, Copy, Debug)]
+pub struct ArchiveEntry {
+    /// Record id.
+    pub record: RecordId,
+    /// Time of the record's last change. Unique, and ordered like the changes.
+    pub added: WallMs,
+    /// Version timestamp of the record's objects. It increases with every change, even if the clock is set back.
+    pub modified: WallMs,
+    /// Whether the record has changed since it was first stored.
+    pub is_edited: bool,
+    /// Fields that filters can match.
+    pub summary: Summary,
+}
+
+impl ArchiveEntry {
+    /// Returns whether an exported object with this UUID could belong to the record, judging by the id prefix.
+    pub(crate) fn may_contain(&self, uuid: &uuid::Uuid) -> bool {
+        self.record.0.starts_with(&uuid.as_bytes()[..RECORD_PREFIX_BYTES])
+    }
+}
+
+/// A record loaded for export.
+pub struct ExportedRecord {
+    /// The record's view. For an alert, it includes all indicators.
+    pub view: View,
+    /// The record's history on this node.
+    pub history: History,
+}
+
+impl ExportedRecord {
+    /// Returns the id and label of the record that was read for `entry`. A tombstone has the label of the record that
+    /// it replaces.
+    pub(crate) fn id_and_label(&self, entry: &ArchiveEntry) -> (RecordId, Tlp) {
+        let label = self.view.as_alert().map(|alert| alert.tlp).or(self.view.as_contact().map(|contact| contact.tlp));
+        (entry.record, entry.summary.tlp.max(label.unwrap_or(Tlp::Clear)))
+    }
+
+    pub(crate) fn alert<'a>(&'a self, publisher: &'a Publisher) -> Option<Publication<'a>> {
+        Some(Publication { alert: self.view.as_alert()?, history: &self.history, publisher })
+    }
+}
+
+/// Runs `work` on the blocking thread pool. A panic becomes a 500 problem.
+pub(crate) async fn blocking<W: Send + Sync + ?Sized + 'static, T: Send + 'static>(
+    state: Arc<W>,
+    work: impl FnOnce(&W) -> Result<T, Problem> + Send + 'static,
+) -> Result<T, Problem> {
+    tokio::task::spawn_blocking(move || work(&state))
+        .await
+        .map_err(|_| Problem::fault("internal error while handling the request"))?
+}

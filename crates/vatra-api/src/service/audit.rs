@@ -1,0 +1,87 @@
+//! Audit events, and the node's side of recording them.
+
+use std::net::IpAddr;
+
+use vatra_model::RecordId;
+use vatra_model::schema::enums::Tlp;
+use vatra_model::view::Summary;
+
+use crate::service::Caller;
+
+/// The audit log. No method blocks on the disk.
+pub trait AuditService {
+    /// Queues an event that a request from the address `source` caused.
+    fn audit_request(&self, event: AuditEvent, class: AuditClass, source: Option<IpAddr>);
+
+    /// Records that `caller` received restricted `records` through `action`. Repeated reads are deduplicated.
+    fn audit_reads(&self, caller: &Caller, action: &'static str, records: &[RecordId]);
+
+    /// Records that `caller` exports every restricted record in a snapshot.
+    fn audit_snapshot(&self, caller: &Caller);
+
+    /// Returns the summary of a stored record, regardless of any clearance.
+    fn summary_of(&self, record: RecordId) -> Option<Summary>;
+
+    /// Queues an event for the audit log without blocking.
+    fn audit(&self, event: AuditEvent);
+
+    /// Waits, for a bounded time, until all queued audit events are durable.
+    fn flush_audit(&self) -> impl Future<Output = ()> + Send;
+}
+
+/// Actor of the requests that have no valid token.
+pub const ANONYMOUS: &str = "anonymous";
+
+/// An audit log entry for a privileged or state-changing action.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct AuditEvent {
+    /// Actor: `token NAME`, `user NAME`, `member CODE`, `sink NAME`, `anonymous` or `node`.
+    pub actor: String,
+    /// Name of the API operation or command.
+    pub action: String,
+    /// `done`, `partly`, `failed`, `forbidden`, or `unknown` if the client did not receive a result.
+    pub outcome: &'static str,
+    /// Ids, names and arguments. Never includes record contents.
+    pub subjects: Vec<String>,
+}
+
+impl AuditEvent {
+    /// Creates an event with the outcome `done`.
+    #[must_use]
+    pub fn done(actor: String, action: &str, subjects: Vec<String>) -> AuditEvent {
+        AuditEvent { actor, action: action.to_owned(), outcome: "done", subjects }
+    }
+
+    /// Returns the class of this event when nothing else is known about its request.
+    #[must_use]
+    pub fn class(&self) -> AuditClass {
+        let is_refusal = matches!(self.outcome, "forbidden" | "failed");
+        if is_refusal && self.action != "changeLabel" { AuditClass::Routine } else { AuditClass::Essential }
+    }
+}
+
+impl AuditEvent {
+    /// Creates the event for a request by `caller` to change the label of `record`.
+    #[must_use]
+    pub fn label_change(caller: &Caller, record: RecordId, from: Tlp, to: Tlp, outcome: &'static str) -> AuditEvent {
+        let subjects = vec![record.to_string(), format!("from={from}"), format!("to={to}")];
+        AuditEvent { outcome, ..AuditEvent::done(format!("token {}", caller.name()), "changeLabel", subjects) }
+    }
+}
+
+/// Selects the budget of an event. Each actor has one budget per class, so that cheap events cannot hide others.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum AuditClass {
+    /// A change, a delivery or an attempt to change a label. This class has no budget.
+    Essential,
+    /// A refused action on a stored record that is TLP:AMBER or stricter.
+    Restricted,
+    /// Any other refusal, a failed authentication, or an action that every token may perform.
+    Routine,
+}
+
+/// Returns whether reads of a record with this label are audited.
+#[must_use]
+pub fn is_restricted(label: Tlp) -> bool {
+    label >= Tlp::Amber
+}

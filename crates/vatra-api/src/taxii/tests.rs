@@ -1,0 +1,144 @@
+//! Tests of TAXII paging, over an archive in memory.
+
+use proptest::prelude::*;
+use serde_json::{Value, json};
+use vatra_api_types::ServiceError;
+use vatra_formats::export::{History, Publisher};
+use vatra_model::WallMs;
+use vatra_model::schema::enums::Tlp;
+use vatra_model::view::View;
+use vatra_stream::StoreId;
+
+use super::objects::{CollectionKind, Resource, page};
+use super::query::Query;
+use crate::service::{Archive, ArchiveEntry, ArchiveQuery, ExportedRecord};
+
+const STORE: StoreId = StoreId([1; 16]);
+
+/// Alerts, each with the time of its last change, in that order.
+#[derive(Default)]
+struct Alerts(Vec<(WallMs, View)>);
+
+impl Alerts {
+    /// Returns an archive with one alert for each element of `indicators`, which is its number of indicators.
+    fn with(indicators: &[usize]) -> Alerts {
+        let mut alerts = Alerts::default();
+        (1..).zip(indicators).for_each(|(number, count)| alerts.store(number, *count, "green"));
+        alerts
+    }
+
+    /// Creates or replaces the alert `number`.
+    fn store(&mut self, number: u8, indicators: usize, tlp: &str) {
+        let indicator = |index| json!({"iid": format!("i{index}"), "type": "domain", "value": format!("{index}.a{number}.example")});
+        let view: View = serde_json::from_value(json!({
+            "record": "alert", "id": hex::encode([number; 16]), "code": "0000-0000", "owner": "UA", "writers": ["UA"],
+            "kind": "campaign", "status": "active", "class": "routine", "title": "Test", "severity": "minor", "tlp": tlp,
+            "sectors": ["energy"], "issued_at": "2026-01-15T06:30:00.000Z", "modified_at": "2026-01-15T06:30:00.000000Z",
+            "indicators": Vec::from_iter((0..indicators).map(indicator)), "indicators_total": indicators,
+            "cancel_disputed": false, "newer_than_node": false, "version": [],
+        }))
+        .expect("a valid view");
+        let added = self.0.last().map_or(WallMs(1_768_458_600_000), |(last, _)| last.plus(1));
+        self.0.retain(|(_, other)| other.id() != view.id());
+        self.0.push((added, view));
+    }
+
+    /// Returns the manifest page for a query string, and its `X-TAXII-Date-Added-Last` header.
+    fn manifest(&self, query: &str) -> (Value, String) {
+        let query = Query::parse(vatra_api_types::Query::parse(query).unwrap(), None, STORE).unwrap();
+        let (response, _) =
+            page(self, &CollectionKind::Alerts(None), false, Tlp::Green, query, Resource::Manifest).unwrap();
+        let last =
+            response.headers().get("x-taxii-date-added-last").map_or("", |date| date.to_str().unwrap()).to_owned();
+        let body = futures::executor::block_on(axum::body::to_bytes(response.into_body(), usize::MAX)).unwrap();
+        (serde_json::from_slice(&body).unwrap(), last)
+    }
+
+    /// Returns the ids on all pages from the one that `first` selects, continuing with `next` or with `added_after`.
+    fn read_pages(&self, first: &str, limit: usize, uses_next: bool) -> Vec<String> {
+        let (mut ids, mut cursor) = (Vec::new(), first.to_owned());
+        loop {
+            let (page, last) = self.manifest(&format!("limit={limit}&{cursor}"));
+            let objects = page["objects"].as_array().map_or(&[][..], Vec::as_slice);
+            assert!(objects.len() <= limit);
+            ids.extend(objects.iter().map(|object| object["id"].as_str().unwrap().to_owned()));
+            let Some(next) = page["next"].as_str() else { return ids };
+            cursor = if uses_next { format!("next={next}") } else { format!("added_after={last}") };
+        }
+    }
+}
+
+impl Archive for Alerts {
+    fn publisher(&self) -> Publisher {
+        Publisher::default()
+    }
+
+    fn select(&self, query: &ArchiveQuery<'_>) -> Vec<ArchiveEntry> {
+        let entry = |(added, view): &(WallMs, View)| ArchiveEntry {
+            record: view.id(),
+            added: *added,
+            modified: *added,
+            is_edited: false,
+            summary: view.summary(),
+        };
+        let readable = self.0.iter().map(entry).filter(|entry| entry.summary.tlp <= query.clearance);
+        readable.filter(query.predicate).take(query.limit).collect()
+    }
+
+    fn replace_cursor(&self, _: WallMs) -> Option<WallMs> {
+        None
+    }
+
+    fn read(&self, entry: &ArchiveEntry, _: Tlp) -> Result<Option<ExportedRecord>, ServiceError> {
+        let history =
+            History { created: entry.added, modified: entry.added, revisions: vec![entry.added], ..History::default() };
+        let stored = self.0.iter().find(|(added, _)| *added == entry.added);
+        Ok(stored.map(|(_, view)| ExportedRecord { view: view.clone(), history }))
+    }
+}
+
+/// Returns the sorted ids of one STIX type. Shared objects, such as markings, are repeated on every page.
+fn of_type(ids: &[String], kind: &str) -> Vec<String> {
+    let mut ids = Vec::from_iter(ids.iter().filter(|id| id.split("--").next() == Some(kind)).cloned());
+    ids.sort();
+    ids
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(24))]
+
+    #[test]
+    fn pages_contain_each_object_once(sizes in prop::collection::vec(0_usize..9, 0..6), limit in 1_usize..12, uses_next: bool) {
+        let alerts = Alerts::with(&sizes);
+        let (whole, paged) = (alerts.read_pages("", 1_000, true), alerts.read_pages("", limit, uses_next));
+        prop_assert_eq!(of_type(&whole, "indicator").len(), sizes.iter().sum::<usize>());
+        prop_assert_eq!(of_type(&whole, "report").len(), sizes.len());
+        for kind in ["indicator", "report"] {
+            prop_assert_eq!(of_type(&paged, kind), of_type(&whole, kind));
+        }
+    }
+}
+
+#[test]
+fn added_after_skips_nothing_if_objects_share_a_microsecond() {
+    let ids = of_type(&Alerts::with(&[1_100]).read_pages("", 501, false), "indicator");
+    assert_eq!(ids.len(), 1_100);
+    assert!(ids.windows(2).all(|pair| pair[0] != pair[1]));
+}
+
+#[test]
+fn alert_that_changes_between_pages_is_served_again() {
+    let mut alerts = Alerts::with(&[1, 1, 1]);
+    let (first, _) = alerts.manifest("limit=1&match[type]=indicator");
+    alerts.store(1, 2, "green");
+    let rest = alerts.read_pages(&format!("next={}", first["next"].as_str().unwrap()), 2, true);
+    assert_eq!(of_type(&rest, "indicator").len(), 4);
+}
+
+#[test]
+fn cursor_of_other_store_restarts_and_restricted_alerts_are_omitted() {
+    let mut alerts = Alerts::with(&[2]);
+    alerts.store(2, 5, "amber");
+    let ids = alerts.read_pages(&format!("next={}.{}.0", StoreId([2; 16]), u32::MAX), 100, true);
+    assert_eq!(of_type(&ids, "indicator").len(), 2);
+}
