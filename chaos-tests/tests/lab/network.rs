@@ -33,7 +33,7 @@ impl Internet {
 
     /// Founds a federation in which LT has `address` in the charter.
     fn federation(&self, address: &str) -> anyhow::Result<Lab> {
-        Lab::found(&[Founder("UA", &self.ua, &[UA_ADDRESS]), Founder("LT", &self.lt, &[address])], 1)
+        Lab::found(&[Founder("UA", &self.ua, &[UA_ADDRESS]), Founder("LT", &self.lt, &[address])], 2)
     }
 
     /// Returns two nodes that are linked over QUIC.
@@ -258,6 +258,24 @@ fn node_with_unreachable_sibling_grants_no_claim() -> anyhow::Result<()> {
         }
         internet.wan.nft("forward", "")?;
         check_single_claim(&lab, &[UA, 2])
+    })
+}
+
+#[test]
+fn new_node_learns_of_sibling_without_known_address() -> anyhow::Result<()> {
+    isolated(&[], || {
+        let internet = Internet::new()?;
+        let mut lab = internet.federation(LT_ADDRESS)?;
+        lab.add_sibling("UA", "ua-2", &Host::behind(&internet.wan, "ua2", "203.0.113")?)?;
+        let peers = |lab: &Lab| lab.cli(2).run(["peer", "list", "--json"])?.json();
+        ensure!(peers(&lab)?[0]["address"] == UA_ADDRESS, "{}", peers(&lab)?);
+
+        // The second node listens on all addresses, so the third learns only its certificate.
+        lab.add_sibling("UA", "ua-3", &Host::behind(&internet.wan, "ua3", "198.18.0")?)?;
+        let peers = lab.cli(3).run(["peer", "list", "--json"])?.json()?;
+        ensure!(peers[1]["node"] == "ua-2" && peers[1]["address"].is_null(), "{peers}");
+        lab.start_all()?;
+        check_single_claim(&lab, &[UA, 2, 3])
     })
 }
 

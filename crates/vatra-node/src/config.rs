@@ -158,8 +158,8 @@ pub struct StoreConfig {
 pub struct PeerConfig {
     /// Node certificate of the peer.
     pub certificate: SignedCertificate,
-    /// Address of the peer.
-    pub address: DialAddress,
+    /// Address of the peer. Without one, the peer must dial this node or announce its address.
+    pub address: Option<DialAddress>,
     /// Whether this node dials the peer, rather than only accepting its connections.
     pub dial: bool,
 }

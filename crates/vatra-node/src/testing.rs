@@ -67,7 +67,7 @@ pub(crate) fn lab(lab: &Path, members: &[&str], first_port: u16, peers: PeerSour
         };
         let certificate = plan.create(&dirs[index], (codes[index], &roots[index]), WallMs(1_764_000_000_000));
         mark_new_member(&dirs[index]).expect("node directory is writable");
-        PeerAddition { certificate: certificate.expect("node is created"), address: plan.mesh.into(), dial: true }
+        PeerAddition { certificate: certificate.expect("node is created"), address: Some(plan.mesh.into()), dial: true }
     };
     let nodes: Vec<PeerAddition> = (0..codes.len()).map(node).collect();
     if peers == PeerSource::Listed {

@@ -163,8 +163,8 @@ pub fn random_token() -> anyhow::Result<String> {
 pub struct PeerAddition {
     /// Node certificate of the peer.
     pub certificate: SignedCertificate,
-    /// Address of the peer.
-    pub address: DialAddress,
+    /// Address of the peer, if it is known.
+    pub address: Option<DialAddress>,
     /// Whether this node dials the peer.
     pub dial: bool,
 }
@@ -180,10 +180,10 @@ pub fn add_peers(dir: &Path, peers: &[PeerAddition]) -> anyhow::Result<()> {
     for peer in peers {
         let certified = peer.certificate.certificate();
         text.push_str(&format!(
-            "\n{}\n[[peer]]\ncertificate = \"{}\"\naddress = \"{}\"\ndial = {}\n",
+            "\n{}\n[[peer]]\ncertificate = \"{}\"\n{}dial = {}\n",
             peer_comment(certified),
             BASE64_STANDARD.encode(peer.certificate.encode()),
-            peer.address,
+            peer.address.iter().map(|address| format!("address = \"{address}\"\n")).collect::<String>(),
             peer.dial,
         ));
     }
@@ -206,21 +206,21 @@ pub fn add_peer(dir: &Path, peer: PeerAddition) -> anyhow::Result<()> {
     }
     let certificate = BASE64_STANDARD.encode(peer.certificate.encode());
     let key = peer.certificate.certificate().key;
-    match file.with_peer_changed(key, &certificate, &peer.address.to_string(), peer.dial) {
+    match file.with_peer_changed(key, &certificate, peer.address.as_ref(), peer.dial) {
         Some(text) => write_peers(dir, text, identity.certificate.certificate().key),
         None => add_peers(dir, &[peer]),
     }
 }
 
 /// Sets the address and dial flag of an existing peer.
-pub fn set_peer(dir: &Path, key: NodeKey, address: &DialAddress, dial: bool) -> anyhow::Result<()> {
+pub fn set_peer(dir: &Path, key: NodeKey, address: Option<&DialAddress>, dial: bool) -> anyhow::Result<()> {
     let _lock = lock_files(dir)?;
     let file = ConfigFile::read(dir)?;
     let own = file.identity()?.certificate.certificate().key;
     let peers = file.peers(own)?;
     let certificate = peers.iter().map(|peer| &peer.certificate).find(|signed| signed.certificate().key == key);
     let certificate = certificate.map(|signed| BASE64_STANDARD.encode(signed.encode()));
-    let text = certificate.and_then(|text| file.with_peer_changed(key, &text, &address.to_string(), dial));
+    let text = certificate.and_then(|text| file.with_peer_changed(key, &text, address, dial));
     write_peers(dir, text.context("the peer was removed by another command")?, own)
 }
 

@@ -89,7 +89,10 @@ impl ConfigError {
         // Replace the parser's type names with the TOML syntax that the operator must write.
         let message = message.replace("expected a boolean", "expected true or false, without quotes");
         let message = message.replace("expected a string", "expected a quoted string");
-        let description = match (&location.key, &location.value) {
+        // A proxy's URL may contain a password.
+        let value = location.value.as_ref().filter(|value| !value.contains('@'));
+        let value = value.filter(|_| location.key.as_ref().is_none_or(|key| !key.ends_with("proxy")));
+        let description = match (&location.key, value) {
             (Some(key), Some(value)) if !message.starts_with("unknown field") => format!("{key} = {value}: {message}"),
             (Some(key), _) => format!("{key}: {message}"),
             (None, _) if location.section.is_empty() => message,

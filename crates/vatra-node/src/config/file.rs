@@ -13,7 +13,7 @@ use vatra_model::certificate::{CERTIFICATE_BYTES_MAX, SignedCertificate, check_n
 use vatra_model::charter::Charter;
 use vatra_model::{MemberCode, NodeKey};
 use vatra_sinks::Destination;
-use vatra_transport::{ParseAddressError, Proxy};
+use vatra_transport::{DialAddress, ParseAddressError, Proxy};
 
 use super::error::ConfigError;
 use super::schema::{self, Integer, Raw, RawPeer, RawTls};
@@ -228,9 +228,10 @@ impl ConfigFile {
             if let Some(problem) = problem {
                 return Err(self.error("peer.certificate", &raw.certificate, problem));
             }
-            let address = raw.address.get_ref().parse();
-            let address =
-                address.map_err(|error: ParseAddressError| self.error("peer.address", &raw.address, error))?;
+            let parse = |text: &Spanned<String>| {
+                text.get_ref().parse().map_err(|error: ParseAddressError| self.error("peer.address", text, error))
+            };
+            let address = raw.address.as_ref().map(parse).transpose()?;
             peers.push(PeerConfig { certificate, address, dial: raw.dial.as_ref().is_none_or(|dial| *dial.get_ref()) });
         }
         Ok(peers)
@@ -240,16 +241,24 @@ impl ConfigFile {
     /// is no such peer.
     ///
     /// The rest of the file is preserved.
-    pub fn with_peer_changed(&self, key: NodeKey, certificate: &str, address: &str, dial: bool) -> Option<String> {
+    pub fn with_peer_changed(
+        &self,
+        key: NodeKey,
+        certificate: &str,
+        address: Option<&DialAddress>,
+        dial: bool,
+    ) -> Option<String> {
         let peer = self.raw_peer(key)?;
-        let mut changes = vec![
-            (peer.certificate.span(), format!("\"{certificate}\"")),
-            (peer.address.span(), format!("\"{address}\"")),
-        ];
+        let mut changes = vec![(peer.certificate.span(), format!("\"{certificate}\""))];
+        match (&peer.address, address) {
+            (Some(existing), Some(address)) => changes.push((existing.span(), format!("\"{address}\""))),
+            (None, Some(address)) => changes[0].1.push_str(&format!("\naddress = \"{address}\"")),
+            (_, None) => {}
+        }
         match &peer.dial {
             Some(existing) => changes.push((existing.span(), dial.to_string())),
             None if dial => {}
-            None => changes[1].1.push_str("\ndial = false"),
+            None => changes.last_mut()?.1.push_str("\ndial = false"),
         }
         Some(self.source.with_changes(changes))
     }

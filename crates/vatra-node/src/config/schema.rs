@@ -218,9 +218,9 @@ pub(super) struct RawPeer {
     #[cfg_attr(test, schemars(with = "String"))]
     pub certificate: Spanned<String>,
     /// Address of the peer, such as `node.example.org:4100` or `wss://node.example.org`. A host name is resolved again for
-    /// each connection attempt, and all its addresses are tried.
-    #[cfg_attr(test, schemars(with = "String"))]
-    pub address: Spanned<String>,
+    /// each connection attempt, and all its addresses are tried. Without an address, the peer must dial this node or announce one.
+    #[cfg_attr(test, schemars(with = "Option<String>"))]
+    pub address: Option<Spanned<String>>,
     /// Whether this node connects to the peer, rather than waiting for the peer to connect.
     #[cfg_attr(test, schemars(with = "Option<bool>", extend("default" = true)))]
     pub dial: Option<Spanned<bool>>,

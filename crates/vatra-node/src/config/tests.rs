@@ -28,6 +28,10 @@ fn invalid_mesh_settings_are_rejected_without_showing_password() {
     let (_home, dir) = lab();
     let error = load_error(&dir, "[mesh]\n", "[mesh]\nproxy = 'socks5://user:s3cret@proxy.example:1080'\n");
     assert!(error.contains("mesh.proxy") && error.contains("HTTP proxy") && !error.contains("s3cret"), "{error}");
+    for value in [r#""http://DOM\user:s3cret@p:1""#, "http://user:s3cret@p:1", "['http://user:s3cret@p:1']"] {
+        let error = load_error(&dir, "[mesh]\n", &format!("[mesh]\nproxy = {value}\n"));
+        assert!(error.contains("proxy") && !error.contains("s3cret"), "{error}");
+    }
     let error = load_error(&dir, "[mesh]\n", "[mesh]\nreverse_proxies = ['proxy.example']\n");
     assert!(error.contains("mesh.reverse_proxies") && error.contains("expected an IP address"), "{error}");
 }
@@ -52,7 +56,7 @@ fn lab_node_loads_with_defaults() {
     );
     assert_eq!(config.peers.len(), 1);
     assert!(config.peers[0].dial);
-    assert_eq!(config.peers[0].address.to_string(), "127.0.0.1:4102");
+    assert_eq!(config.peers[0].address.as_ref().unwrap().to_string(), "127.0.0.1:4102");
     assert!(config.warnings.is_empty());
     assert_eq!(config.charter.current().epoch, 1);
     assert_eq!(config.key.public(), config.certificate.certificate().key.0);

@@ -18,20 +18,13 @@ use crate::site::host::are_siblings;
 #[derive(Clone, Debug)]
 pub(crate) struct PeerPolicy {
     source: PeerSource,
-    /// The explicitly listed peers, each with its member.
-    listed: Vec<(MemberCode, PeerAddress)>,
+    /// The explicitly listed peers.
+    listed: Vec<PeerConfig>,
 }
 
 impl PeerPolicy {
     pub(crate) fn new(source: PeerSource, listed: &[PeerConfig]) -> PeerPolicy {
-        let listed = listed.iter().map(|peer| {
-            let certified = peer.certificate.certificate();
-            (
-                certified.member,
-                PeerAddress { node: Some(certified.key), address: peer.address.clone(), dial: peer.dial },
-            )
-        });
-        PeerPolicy { source, listed: listed.collect() }
+        PeerPolicy { source, listed: listed.to_vec() }
     }
 
     /// Returns the transport's admission rules.
@@ -40,7 +33,7 @@ impl PeerPolicy {
     /// arrives in the first message, so unknown keys are admitted provisionally.
     pub(crate) fn admission(&self, trust: &Trust, own: NodeKey, banned: BTreeSet<NodeKey>) -> Admission {
         let admits_others = self.source == PeerSource::Charter;
-        let listed = self.listed.iter().filter_map(|(member, peer)| Some((*member, peer.node?)));
+        let listed = self.listed.iter().map(|peer| peer.certificate.certificate()).map(|node| (node.member, node.key));
         let listed = listed.filter(|(member, key)| !trust.charter().is_revoked(*member, key)).map(|(_, key)| key);
         let known = trust.nodes().map(|certificate| certificate.key).filter(|_| admits_others);
         let allowed = listed.chain(known).filter(|key| *key != own && !banned.contains(key));
@@ -60,7 +53,9 @@ impl PeerPolicy {
         reachable: &BTreeSet<NodeKey>,
         is_starting: bool,
     ) -> Vec<PeerAddress> {
-        let listed = self.listed.iter().map(|(_, peer)| peer.clone());
+        let listed = self.listed.iter().filter_map(|PeerConfig { certificate, address, dial }| {
+            Some(PeerAddress { node: Some(certificate.certificate().key), address: address.clone()?, dial: *dial })
+        });
         if self.source == PeerSource::Listed {
             return listed.collect();
         }

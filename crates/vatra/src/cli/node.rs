@@ -155,7 +155,7 @@ fn init(args: &InitArgs, out: &mut Printer) -> anyhow::Result<Exit> {
     let charter = args.charter.as_deref().map(input::read_charter).transpose()?;
     let register = NodeRegister::read(&args.member)?;
     let site = args.site.clone().map_or_else(|| register.default_site(), Ok)?;
-    let mut siblings = register.siblings(&site, &args.node);
+    let mut siblings = register.siblings(&site, &args.node, &args.mesh.into());
     siblings.retain(|sibling| charter.as_ref().is_none_or(|charter| charter.admit(&sibling.certificate).is_ok()));
     let plan = NodePlan {
         site,
@@ -183,7 +183,13 @@ fn init(args: &InitArgs, out: &mut Printer) -> anyhow::Result<Exit> {
     }
     out.line(&format!("created node {} of {} in site {}, key {key}", args.node, member.public.code, plan.site))?;
     for PeerAddition { certificate, address, .. } in &siblings {
-        out.line(&format!("added {} of the same site as a peer at {address}", certificate.certificate().node))?;
+        let at = address.as_ref().map(|address| format!(" at {address}")).unwrap_or_default();
+        out.line(&format!("added {} of the same site as a peer{at}", certificate.certificate().node))?;
+    }
+    if !siblings.is_empty() {
+        print::note(
+            "claims wait until the node has reached these peers; if one does not exist, use `vatra peer remove`",
+        );
     }
     out.line(&format!("{dir}/admin.token  secret: API token (node.toml contains only its hash)"))?;
     if plan.charter.is_none() {

@@ -139,7 +139,7 @@ impl LabPlan {
                 .into_iter()
                 .map(|other| PeerAddition {
                     certificate: certificates[other].clone(),
-                    address: nodes[other].mesh.into(),
+                    address: Some(nodes[other].mesh.into()),
                     dial: true,
                 })
                 .collect();

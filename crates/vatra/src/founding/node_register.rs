@@ -63,14 +63,14 @@ impl NodeRegister {
         read().with_context(|| format!("{}: correct or delete this file", path.display()))
     }
 
-    /// Adds a node to the register in `keys`, replacing an earlier node with the same site and name.
+    /// Adds a node to the register in `keys`, replacing the node that it succeeds.
     pub(crate) fn record(
         keys: &Path,
         certificate: SignedCertificate,
         address: Option<DialAddress>,
     ) -> anyhow::Result<()> {
         let (mut nodes, new) = (NodeRegister::read(keys)?.nodes, certificate.certificate());
-        nodes.retain(|(old, _)| (&old.certificate().site, &old.certificate().node) != (&new.site, &new.node));
+        nodes.retain(|old| !is_succeeded_by(old, &new.site, &new.node, address.as_ref()));
         nodes.push((certificate, address));
         let node = nodes.iter().map(|(certificate, address)| RegisteredNode {
             name: certificate.certificate().node.clone(),
@@ -91,15 +91,26 @@ impl NodeRegister {
         }
     }
 
-    /// Returns the nodes of `site`, other than the one named `node`, whose address is known.
-    pub(crate) fn siblings(&self, site: &str, node: &str) -> Vec<PeerAddition> {
-        let others = self
-            .nodes
-            .iter()
-            .filter(|(signed, _)| signed.certificate().site == site && signed.certificate().node != node);
-        let peer = |(certificate, address): &(SignedCertificate, Option<DialAddress>)| {
-            Some(PeerAddition { certificate: certificate.clone(), address: address.clone()?, dial: true })
+    /// Returns the other nodes of `site`, for a new node with the name `node` that listens on `listen`.
+    pub(crate) fn siblings(&self, site: &str, node: &str, listen: &DialAddress) -> Vec<PeerAddition> {
+        let of_site = self.nodes.iter().filter(|(signed, _)| signed.certificate().site == site);
+        let others = of_site.filter(|old| !is_succeeded_by(old, site, node, Some(listen)));
+        let peer = |(certificate, address): &(SignedCertificate, Option<DialAddress>)| PeerAddition {
+            certificate: certificate.clone(),
+            address: address.clone(),
+            dial: true,
         };
-        others.filter_map(peer).collect()
+        others.map(peer).collect()
     }
+}
+
+/// Returns whether a new node takes the place of `old`, because it has the same name or address in the same site.
+fn is_succeeded_by(
+    old: &(SignedCertificate, Option<DialAddress>),
+    site: &str,
+    node: &str,
+    address: Option<&DialAddress>,
+) -> bool {
+    let (certificate, old_address) = (old.0.certificate(), old.1.as_ref());
+    certificate.site == site && (certificate.node == node || (address.is_some() && old_address == address))
 }

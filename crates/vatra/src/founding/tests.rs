@@ -210,7 +210,7 @@ fn peer_edits_preserve_rest_of_config() {
     assert_eq!(certificate, theirs.certificate);
 
     let before = fs::read_to_string(first.dir.join("node.toml")).unwrap();
-    let peer = PeerAddition { certificate, address: last.mesh.into(), dial: false };
+    let peer = PeerAddition { certificate, address: Some(last.mesh.into()), dial: false };
     add_peer(&first.dir, peer.clone()).unwrap();
     let after = fs::read_to_string(first.dir.join("node.toml")).unwrap();
     assert!(after.starts_with(&before));
@@ -219,14 +219,14 @@ fn peer_edits_preserve_rest_of_config() {
     assert!(!config.peers[1].dial);
 
     // Adding the same certificate again updates the existing peer.
-    let moved = PeerAddition { address: "node.example.org:4100".parse().unwrap(), dial: true, ..peer };
+    let moved = PeerAddition { address: Some("node.example.org:4100".parse().unwrap()), dial: true, ..peer };
     add_peer(&first.dir, moved).unwrap();
     let changed = fs::read_to_string(first.dir.join("node.toml")).unwrap();
     let line = |address: &str, dial: bool| format!("address = \"{address}\"\ndial = {dial}\n");
     assert_eq!(changed, after.replace(&line(&last.mesh.to_string(), false), &line("node.example.org:4100", true)));
 
     // Reverting the address and removing the peer restores the original file.
-    set_peer(&first.dir, theirs.certificate.certificate().key, &last.mesh.into(), false).unwrap();
+    set_peer(Some(&first.dir, theirs.certificate.certificate().key, &last.mesh.into()), false).unwrap();
     assert_eq!(fs::read_to_string(first.dir.join("node.toml")).unwrap(), after);
     remove_peer(&first.dir, theirs.certificate.certificate()).unwrap();
     assert_eq!(fs::read_to_string(first.dir.join("node.toml")).unwrap(), before);
@@ -240,7 +240,7 @@ fn peer_from_other_federation_is_rejected() {
     let ours = plan(&["UA", "LT"], 1).create(&home.path().join("ours"), NOW).unwrap();
     let theirs = plan(&["UA", "PL"], 1).create(&home.path().join("theirs"), NOW).unwrap();
     let certificate = NodeConfig::load(&theirs.nodes[0].dir).unwrap().certificate;
-    let peer = PeerAddition { certificate, address: theirs.nodes[0].mesh.into(), dial: true };
+    let peer = PeerAddition { certificate, address: Some(theirs.nodes[0].mesh.into()), dial: true };
     let error = format!("{:#}", add_peer(&ours.nodes[1].dir, peer).unwrap_err());
     assert!(error.contains("charter epoch 1 does not admit the peer"), "{error}");
 }
