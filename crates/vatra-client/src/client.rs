@@ -1,0 +1,298 @@
+//! Requests, and failover between the nodes of a site.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use reqwest::header::{AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, HeaderMap, HeaderValue};
+use reqwest::{Body, Method, Url, redirect};
+use rustls::{ClientConfig, RootCertStore};
+use serde::de::DeserializeOwned;
+use tokio::time::{Instant, sleep, timeout};
+use vatra_api_types::routes::{CreateAlert, CreateAlerts, ImportBundle};
+use vatra_api_types::{
+    BUNDLE_TYPE, BulkLine, BundleLine, CreateOutcome, Endpoint, IdempotencyKey, Lines, NDJSON, Preview, Raw,
+    RawRequest, Receipt, StreamParameters,
+};
+use vatra_model::draft::AlertDraft;
+
+use crate::{Download, Error, Events, LineStream};
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Total time for which [`Client::publish`] retries.
+const PUBLISH_TIMEOUT: Duration = Duration::from_secs(60);
+/// Time to wait for the reason why a node has refused an upload.
+const REFUSAL_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(250);
+
+/// Optional settings of a [`Client`].
+#[derive(Clone, Debug)]
+pub struct Config {
+    /// TLS settings for `https://` addresses, such as a private CA or a client certificate. The default trusts the system's
+    /// certificate authorities.
+    pub tls: Option<ClientConfig>,
+    /// Time without data after which a node counts as unreachable. An idle stream sends a checkpoint every 5 seconds. If it
+    /// is too low, writes fail while the node's disk is busy.
+    pub read_timeout: Duration,
+}
+
+impl Default for Config {
+    fn default() -> Config {
+        Config { tls: None, read_timeout: Duration::from_secs(15) }
+    }
+}
+
+/// Client for the nodes of one site. Clones share their connections.
+///
+/// It ignores proxy environment variables and redirects, because either would expose the token to a third party.
+#[derive(Clone, Debug)]
+pub struct Client {
+    http: reqwest::Client,
+    /// Base URLs, without a trailing slash.
+    nodes: Arc<[String]>,
+    /// Index of the node that is tried first, modulo their number.
+    current: Arc<AtomicUsize>,
+    authorization: Option<HeaderValue>,
+}
+
+impl Client {
+    /// Creates a client for the nodes at `addresses`, all of which must accept `token`. It does not connect yet.
+    ///
+    /// # Errors
+    /// Returns [`Error::Usage`] if there is no address, or if an address or the token is malformed.
+    pub fn new(addresses: &[&str], token: &str) -> Result<Client, Error> {
+        Client::with_config(addresses, Config::default())?.with_token(token)
+    }
+
+    /// Creates a client that has no token.
+    ///
+    /// # Errors
+    /// Returns [`Error::Usage`] if there is no address, or if one is malformed.
+    pub fn with_config(addresses: &[&str], config: Config) -> Result<Client, Error> {
+        let nodes: Arc<[String]> = addresses.iter().map(|text| text.trim().trim_end_matches('/').to_owned()).collect();
+        let scheme = |node: &String| Url::parse(node).ok().filter(Url::has_host).map(|url| url.scheme().to_owned());
+        let invalid = nodes.iter().find(|node| !matches!(scheme(node).as_deref(), Some("http" | "https")));
+        if let Some(address) = invalid.map(String::as_str).or(nodes.is_empty().then_some("")) {
+            return Err(Error::Usage(format!(
+                "invalid address {address:?}: expected http://HOST:PORT or https://HOST:PORT"
+            )));
+        }
+        let uses_tls = nodes.iter().any(|node| scheme(node).is_some_and(|scheme| scheme == "https"));
+        let tls = config.tls.unwrap_or_else(|| default_tls(uses_tls));
+        let http = reqwest::Client::builder()
+            .no_proxy()
+            .redirect(redirect::Policy::none())
+            .connect_timeout(CONNECT_TIMEOUT)
+            .read_timeout(config.read_timeout)
+            .user_agent(concat!("vatra/", env!("CARGO_PKG_VERSION")))
+            .tls_backend_preconfigured(tls)
+            .build();
+        let http = http.map_err(|error| Error::Usage(error.to_string()))?;
+        Ok(Client { http, nodes, current: Arc::default(), authorization: None })
+    }
+
+    /// Returns a client for the same nodes that uses `token`.
+    ///
+    /// # Errors
+    /// Returns [`Error::Usage`] unless the token consists of visible ASCII characters.
+    pub fn with_token(&self, token: &str) -> Result<Client, Error> {
+        let is_valid = !token.is_empty() && token.bytes().all(|byte| byte.is_ascii_graphic());
+        let value = HeaderValue::try_from(format!("Bearer {token}")).ok().filter(|_| is_valid);
+        let mut value = value.ok_or_else(|| {
+            Error::Usage("invalid API token: expected printable ASCII characters without spaces".to_owned())
+        })?;
+        value.set_sensitive(true);
+        Ok(Client { authorization: Some(value), ..self.clone() })
+    }
+
+    /// Returns the base URL of the node that the next request goes to.
+    #[must_use]
+    pub fn url(&self) -> &str {
+        &self.nodes[self.current.load(Ordering::Relaxed) % self.nodes.len()]
+    }
+
+    /// Sends a request whose response is one JSON document.
+    ///
+    /// If a node is unreachable, a `GET` request tries each of the others once. Any other request is not repeated, because
+    /// it may have had an effect, but the next request goes to the next node.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub async fn send<E: Endpoint<Response: DeserializeOwned>>(&self, request: E) -> Result<E::Response, Error> {
+        self.execute(encode(&request)?).await?.json().await
+    }
+
+    /// Sends a request whose response is a stream of JSON lines. [`Client::follow`] also reconnects.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub async fn lines<T, E: Endpoint<Response = Lines<T>>>(&self, request: E) -> Result<LineStream<T>, Error> {
+        self.execute(encode(&request)?).await.map(LineStream::new)
+    }
+
+    /// Sends a request whose response is a file or text.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub async fn download(&self, request: impl Endpoint<Response = Raw>) -> Result<Download, Error> {
+        self.execute(encode(&request)?).await
+    }
+
+    /// Publishes an alert and returns its receipt once the alert is durable on a node.
+    ///
+    /// `key` is an idempotency key: repeating it never creates a second alert. The client therefore retries on each node in
+    /// turn, for up to one minute.
+    ///
+    /// # Errors
+    /// Returns the first error that is not [transient](Error::is_transient), or the last one.
+    pub async fn publish(&self, key: &str, alert: AlertDraft) -> Result<Receipt, Error> {
+        let key = Some(IdempotencyKey(key.to_owned()));
+        let request = encode(&CreateAlert { key, preview: false, republish: false, body: alert })?;
+        let started = Instant::now();
+        loop {
+            match async { self.execute(request.clone()).await?.json().await }.await {
+                Err(error) if error.is_transient() && started.elapsed() < PUBLISH_TIMEOUT => sleep(RETRY_DELAY).await,
+                result => return result,
+            }
+        }
+    }
+
+    /// Returns the members that would be able to read `alert`, without publishing it.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub async fn preview(&self, alert: AlertDraft) -> Result<Preview, Error> {
+        match self.send(CreateAlert { key: None, preview: true, republish: false, body: alert }).await? {
+            CreateOutcome::Preview(preview) => Ok(preview),
+            CreateOutcome::Published(_) => {
+                Err(Error::Unexpected { url: self.url().to_owned(), reason: "the alert was published".to_owned() })
+            }
+        }
+    }
+
+    /// Publishes the alerts in `lines`, one JSON object per line, and returns one result per line.
+    ///
+    /// # Errors
+    /// See [`Error`]. A rejected line is reported in its result instead.
+    pub async fn publish_bulk(&self, request: CreateAlerts, lines: Bytes) -> Result<LineStream<BulkLine>, Error> {
+        self.upload(&request, NDJSON, lines.len() as u64, lines.into()).await
+    }
+
+    /// Imports a bundle of `bytes` bytes, and returns the progress followed by the result.
+    ///
+    /// # Errors
+    /// See [`Error`]. An invalid bundle is reported in the last line instead.
+    pub async fn import_bundle(&self, bundle: Body, bytes: u64) -> Result<LineStream<BundleLine>, Error> {
+        self.upload(&ImportBundle {}, BUNDLE_TYPE, bytes, bundle).await
+    }
+
+    /// Opens an event stream that reconnects by itself. It connects on the first call to [`Events::next`].
+    #[must_use]
+    pub fn follow(&self, query: StreamParameters) -> Events {
+        Events::new(self.clone(), query)
+    }
+
+    /// Sends any request to the current node, and returns the response whatever its status.
+    ///
+    /// `target` is a path with an optional query string. This is for TAXII, the feeds and tests.
+    ///
+    /// # Errors
+    /// Fails if the node does not respond.
+    pub async fn request(
+        &self,
+        method: Method,
+        target: &str,
+        headers: HeaderMap,
+        body: Body,
+    ) -> Result<Download, Error> {
+        let (url, mut all) = (self.url(), HeaderMap::new());
+        all.extend(self.authorization.clone().map(|token| (AUTHORIZATION, token)));
+        all.extend(headers);
+        let response = self.http.request(method, format!("{url}{target}")).headers(all).body(body).send().await;
+        Ok(Download::new(url, response.map_err(|error| Error::from_transport(url, &error))?))
+    }
+
+    /// Makes the next node the current one.
+    pub(crate) fn fail_over(&self) {
+        self.current.fetch_add(1, Ordering::Relaxed);
+    }
+
+    async fn execute(&self, request: RawRequest) -> Result<Download, Error> {
+        let mut retries = if request.route.method.is_safe() { self.nodes.len() - 1 } else { 0 };
+        loop {
+            match self.attempt(&request, request.body.clone().into()).await {
+                Err(error) if error.is_transient() && retries > 0 => retries -= 1,
+                result => return result,
+            }
+        }
+    }
+
+    async fn attempt(&self, request: &RawRequest, body: Body) -> Result<Download, Error> {
+        let (method, target) = (request.route.method.clone(), request.target());
+        let result =
+            async { self.request(method, &target, request.headers.clone(), body).await?.checked().await }.await;
+        if result.as_ref().is_err_and(Error::is_transient) {
+            self.fail_over();
+        }
+        result
+    }
+
+    async fn upload<T>(
+        &self,
+        request: &impl Endpoint<Response = Lines<T>>,
+        media_type: &'static str,
+        bytes: u64,
+        body: Body,
+    ) -> Result<LineStream<T>, Error> {
+        let mut request = encode(request)?;
+        request.headers.extend([(CONTENT_TYPE, HeaderValue::from_static(media_type)), (CONTENT_LENGTH, bytes.into())]);
+        let same_node = Client { nodes: [self.url().to_owned()].into(), current: Arc::default(), ..self.clone() };
+        match self.attempt(&request, body).await {
+            // A node that refuses an upload closes the connection, and the failed write can hide its response. Without a
+            // body, the request has no effect and the response arrives.
+            Err(unreachable @ Error::Unreachable { .. }) => {
+                let nothing = Body::wrap_stream(futures::stream::pending::<std::io::Result<Bytes>>());
+                match timeout(REFUSAL_TIMEOUT, same_node.attempt(&request, nothing)).await {
+                    Ok(Err(refusal @ Error::Rejected(_))) => Err(refusal),
+                    _ => Err(unreachable),
+                }
+            }
+            result => result.map(LineStream::new),
+        }
+    }
+}
+
+fn encode(request: &impl Endpoint) -> Result<RawRequest, Error> {
+    request.encode().map_err(|problem| Error::Usage(problem.detail.clone()))
+}
+
+/// Returns TLS settings that trust the system's certificate authorities, which are read only if `is_used`.
+fn default_tls(is_used: bool) -> ClientConfig {
+    let mut roots = RootCertStore::empty();
+    if is_used {
+        // Ignore unreadable certificates. If the node needs one of them, the handshake reports the failure.
+        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    }
+    ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+        .with_safe_default_protocol_versions()
+        .expect("the ring provider supports the default TLS versions")
+        .with_root_certificates(roots)
+        .with_no_client_auth()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn invalid_addresses_and_tokens_are_rejected_and_token_is_not_displayed() {
+        for address in ["127.0.0.1:4101", "", "http://", "ftp://x"] {
+            assert!(matches!(Client::new(&[address], "t0ken"), Err(Error::Usage(_))), "{address:?} was accepted");
+        }
+        assert!(Client::new(&[], "t0ken").is_err() && Client::new(&["http://[::1]:4101"], "two words").is_err());
+        let client = Client::new(&["http://127.0.0.1:4101/"], "t0ken").expect("valid address");
+        assert_eq!(client.url(), "http://127.0.0.1:4101");
+        assert!(!format!("{client:?}").contains("t0ken"));
+    }
+}

@@ -1,0 +1,93 @@
+//! Event streams that resume after a failure.
+
+use tokio::time::sleep;
+use vatra_api_types::routes::{AcknowledgeStream, FollowStreamLines};
+use vatra_api_types::{AcknowledgeBody, Event, LastEventId, StreamParameters};
+
+use crate::client::RETRY_DELAY;
+use crate::{Client, Error, LineStream};
+
+/// An event stream that resumes after its last event, on any node of the site.
+///
+/// Events are delivered at least once, and in order for each record. Deduplicate them by their `id`. Only a named
+/// subscription resumes without loss on a different node.
+#[derive(Debug)]
+pub struct Events {
+    client: Client,
+    query: StreamParameters,
+    stream: Option<LineStream<Event>>,
+}
+
+impl Events {
+    pub(crate) fn new(client: Client, query: StreamParameters) -> Events {
+        Events { client, query, stream: None }
+    }
+
+    /// Waits for the next event other than a checkpoint, reconnecting indefinitely. This method is cancel safe.
+    ///
+    /// An event without a `subject` concerns the stream itself. For example, `vatra.reset` reports that events may have been
+    /// missed.
+    ///
+    /// # Errors
+    /// Fails if retrying would not help, for example because the token or a parameter is invalid.
+    pub async fn next(&mut self) -> Result<Event, Error> {
+        loop {
+            match self.try_next().await {
+                Ok(event) if event.r#type == "vatra.checkpoint" => {}
+                Err(error) if error.is_transient() => sleep(RETRY_DELAY).await,
+                result => return result,
+            }
+        }
+    }
+
+    /// Waits for the next event or checkpoint, without retrying. This method is cancel safe.
+    ///
+    /// # Errors
+    /// Fails if the stream cannot be opened or has ended. The next call reconnects.
+    pub async fn try_next(&mut self) -> Result<Event, Error> {
+        let stream = match &mut self.stream {
+            Some(stream) => stream,
+            None => self.stream.insert(self.client.lines(FollowStreamLines { query: self.query.clone() }).await?),
+        };
+        let error = match stream.next().await {
+            Ok(Some(event)) => {
+                self.query.last_event_id = Some(LastEventId(event.cursor.0.clone()));
+                return Ok(event);
+            }
+            Ok(None) => {
+                Error::Unreachable { url: self.client.url().to_owned(), reason: "the stream was closed".to_owned() }
+            }
+            Err(error) => {
+                self.client.fail_over();
+                error
+            }
+        };
+        self.stream = None;
+        Err(error)
+    }
+
+    /// Returns the last event as it was received, including its newline. It is empty after an error.
+    #[must_use]
+    pub fn last_line(&self) -> &[u8] {
+        self.stream.as_ref().map_or(&[], LineStream::last_line)
+    }
+
+    /// Acknowledges `event` and all earlier events of a named subscription.
+    ///
+    /// Returns `false` if the site could not record the acknowledgement. The events may then be redelivered, unless a
+    /// later acknowledgement covers them.
+    ///
+    /// # Errors
+    /// Fails if the stream has no name, or if the token or the subscription no longer exists.
+    pub async fn acknowledge(&self, event: &Event) -> Result<bool, Error> {
+        let name = self.query.name.clone();
+        let name = name.ok_or_else(|| Error::Usage("only a named subscription can be acknowledged".to_owned()))?;
+        match self.client.send(AcknowledgeStream { name, body: AcknowledgeBody { cursor: event.cursor.clone() } }).await
+        {
+            Ok(_) => Ok(true),
+            // Status 409 means that another node issued the cursor.
+            Err(error) if error.is_transient() || error.status() == Some(409) => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+}
