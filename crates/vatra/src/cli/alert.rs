@@ -10,14 +10,13 @@ mod respond;
 mod view;
 
 use clap::{Args, Subcommand};
-use serde_json::{Map, Value, json};
-use ureq::http::Method;
+use vatra_api_types::routes::{CancelAlert, ResolveAlert};
+use vatra_api_types::{ClosingBody, IfMatch, Receipt};
 use vatra_model::RecordPrefix;
 
 pub(crate) use self::view::short_minutes;
 use super::exit::Exit;
 use super::print::{self, Printer};
-use super::status::flat;
 use super::target::Target;
 
 #[derive(Debug, Subcommand)]
@@ -72,51 +71,50 @@ pub(crate) fn run(command: AlertCommand, target: &Target, out: &mut Printer) -> 
         AlertCommand::Respond(args) => respond::run(&args, target, out),
         AlertCommand::Claim(args) => claim::claim(&args, target, out),
         AlertCommand::Release(args) => claim::release(&args, target, out),
-        AlertCommand::Cancel(args) => close(&args, "cancel", "cancelled", target, out),
-        AlertCommand::Resolve(args) => close(&args, "resolve", "resolved", target, out),
+        AlertCommand::Cancel(args) => cancel(args, target, out),
+        AlertCommand::Resolve(args) => resolve(args, target, out),
         AlertCommand::Reach(args) => reach::reach(&args, target, out),
     }
 }
 
-fn close(args: &CloseArgs, verb: &str, done: &str, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
-    let mut body = Map::new();
-    if let Some(reason) = &args.reason {
-        body.insert("reason".to_owned(), json!(reason));
-    }
+fn cancel(args: CloseArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let api = target.connect()?;
-    let id = api.alert_id(args.id)?;
-    let response = api.send(Method::POST, &format!("/api/v1/alerts/{id}/{verb}"), Some(&Value::Object(body)), &[])?;
-    print_write_result(&response.body, &format!("{done} {id}"), out)?;
-    Ok(Exit::Success)
+    let (id, body) = (api.alert_id(args.id)?, ClosingBody { reason: args.reason });
+    let receipt = api.call(CancelAlert { id, if_match: IfMatch::default(), body })?;
+    print_receipt(&receipt, &format!("cancelled {id}"), out)
+}
+
+fn resolve(args: CloseArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
+    let api = target.connect()?;
+    let (id, body) = (api.alert_id(args.id)?, ClosingBody { reason: args.reason });
+    let receipt = api.call(ResolveAlert { id, if_match: IfMatch::default(), body })?;
+    print_receipt(&receipt, &format!("resolved {id}"), out)
 }
 
 /// Warns if the receipt of a write reports that the record is close to its size or history limit.
-pub(super) fn warn_if_near_limit(receipt: &Value) {
-    if let Some(percent) = receipt.get("limit_used_percent").and_then(Value::as_u64) {
+pub(super) fn warn_if_near_limit(receipt: &Receipt) {
+    if let Some(percent) = receipt.limit_used_percent {
         print::warning(&format!(
             "the record is at {percent}% of its size or history limit; remove content, or continue in a new record"
         ));
     }
 }
 
-/// Prints the result of a successful write: the API response with `--json`, otherwise `summary` and the stream
-/// position.
-fn print_write_result(response: &Value, summary: &str, out: &mut Printer) -> anyhow::Result<()> {
-    warn_if_near_limit(response);
-    if let Some(members) = response.get("without_key") {
+/// Prints all warnings that the receipt of a write contains.
+fn print_warnings(receipt: &Receipt) {
+    warn_if_near_limit(receipt);
+    if !receipt.without_key.is_empty() {
         print::warning(&format!(
             "cannot be decrypted by {}: each is listed in sealing.hold, has left the federation, or has no usable \
              sealing key",
-            flat(members)
+            print::flat(&receipt.without_key)
         ));
     }
-    if out.is_json() {
-        out.json(response)?;
-        return Ok(());
-    }
-    match response.get("position") {
-        Some(position) => out.line(&print::sanitize(&format!("{summary} at position {position}")))?,
-        None => out.line(&print::sanitize(summary))?,
-    }
-    Ok(())
+}
+
+/// Prints the result of a successful write: the receipt with `--json`, otherwise `summary` and the stream position.
+fn print_receipt(receipt: &Receipt, summary: &str, out: &mut Printer) -> anyhow::Result<Exit> {
+    print_warnings(receipt);
+    out.json_or_line(receipt, &format!("{summary} at position {}", receipt.position))?;
+    Ok(Exit::Success)
 }

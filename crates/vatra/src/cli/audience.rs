@@ -2,11 +2,11 @@
 
 use clap::{Args, Subcommand};
 use serde_json::{Map, Value, json};
+use vatra_api_types::routes::ListAudiences;
+use vatra_api_types::{AudienceStatus, Preview};
 
-use super::api::Api;
 use super::exit::Exit;
 use super::print::{self, Printer};
-use super::status::{flat, list, text};
 use super::target::Target;
 
 #[derive(Debug, Subcommand)]
@@ -30,32 +30,29 @@ impl To {
 }
 
 pub(crate) fn run(AudienceCommand::List: &AudienceCommand, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
-    let audiences = fetch(&target.connect()?)?;
+    let audiences = target.connect()?.call(ListAudiences {})?.items;
     if out.is_json() {
         out.json(&audiences)?;
     } else if audiences.is_empty() {
         out.line("this token cannot read any sealed records on this node")?;
     } else {
-        let columns = ["audience", "alerts", "contacts", "digest"];
-        out.table(&columns, audiences.iter().map(|item| columns.map(|field| text(item, field)).to_vec()).collect())?;
+        let row = |item: &AudienceStatus| {
+            vec![item.audience.to_string(), item.alerts.to_string(), item.contacts.to_string(), item.digest.to_string()]
+        };
+        out.table(&["audience", "alerts", "contacts", "digest"], audiences.iter().map(row).collect())?;
     }
     Ok(Exit::Success)
 }
 
-/// Fetches the audiences that the node can read.
-pub(super) fn fetch(api: &Api) -> anyhow::Result<Vec<Value>> {
-    Ok(list(&api.get("/api/v1/audiences")?, "items").to_vec())
-}
-
 /// Prints the members that would be able to read an alert.
-pub(super) fn print_preview(preview: &Value, out: &mut Printer) -> anyhow::Result<()> {
+pub(super) fn print_preview(preview: &Preview, out: &mut Printer) -> anyhow::Result<()> {
     if out.is_json() {
         return Ok(out.json(preview)?);
     }
-    let readers: Vec<String> = list(preview, "readers").iter().map(|reader| text(reader, "code")).collect();
-    let (count, members) = (readers.len(), &preview["members"]);
-    let others = if *members == count { "" } else { "; the others relay it encrypted" };
+    let readers: Vec<String> = preview.readers.iter().map(|reader| reader.code.to_string()).collect();
+    let (count, members) = (readers.len(), preview.members);
+    let others = if members == count { "" } else { "; the others relay it encrypted" };
     out.line(&print::sanitize(&format!("readable by {count} of {members} members: {}{others}", readers.join(", "))))?;
-    list(preview, "warnings").iter().for_each(|warning| print::warning(&flat(warning)));
+    preview.warnings.iter().for_each(|warning| print::warning(warning));
     Ok(())
 }

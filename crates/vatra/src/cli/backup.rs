@@ -7,7 +7,8 @@ use std::time::Duration;
 use anyhow::Context;
 use clap::Args;
 use serde_json::json;
-use ureq::http::Method;
+use vatra_api_types::routes::WriteSnapshot;
+use vatra_client::blocking::wait;
 use vatra_model::certificate::SignedCertificate;
 use vatra_node::config::directory::{NodePlan, PeerAddition, add_peers};
 use vatra_node::config::{NodeConfig, sealing};
@@ -73,7 +74,7 @@ pub(crate) fn backup(args: &BackupArgs, target: &Target, out: &mut Printer) -> a
     let is_running = matches!(StoreLock::acquire(&config.store.path), Err(OpenError::Locked { .. }));
     let manifest = if is_running {
         // The node sends nothing until the snapshot is complete, so use a long timeout.
-        target.connect_with_timeout(Duration::from_secs(3_600))?.send(Method::POST, "/api/v1/snapshot", None, &[])?;
+        wait(target.connect_with_timeout(Duration::from_secs(3_600))?.download(WriteSnapshot {}))?;
         maintenance::back_up_snapshot(&config, &args.to, input::now())?
     } else {
         maintenance::back_up(&config, &args.to, input::now())?
@@ -140,6 +141,7 @@ pub(crate) fn clone(args: &CloneArgs, out: &mut Printer) -> anyhow::Result<Exit>
     })?;
     let peered = configure_peers(args, &source, &certificate)?;
     let key = certificate.certificate().key;
+    super::node::register(&args.member, certificate, args.mesh, None);
     if out.is_json() {
         out.json(&json!({"dir": args.to, "node": args.node, "member": code, "key": key, "entries": entries}))?;
         return Ok(Exit::Success);
@@ -173,9 +175,9 @@ fn configure_peers(args: &CloneArgs, source: &NodeConfig, certificate: &SignedCe
     let reachable = |address: SocketAddr| !address.ip().is_unspecified();
     let both = reachable(source.mesh.listen) && reachable(args.mesh);
     if both {
-        let address = source.mesh.listen.into();
+        let address = Some(source.mesh.listen.into());
         peers.push(PeerAddition { certificate: source.certificate.clone(), address, dial: true });
-        let new = PeerAddition { certificate: certificate.clone(), address: args.mesh.into(), dial: true };
+        let new = PeerAddition { certificate: certificate.clone(), address: Some(args.mesh.into()), dial: true };
         add_peers(&args.from, &[new])?;
     }
     as_owner(&args.to, || add_peers(&args.to, &peers))?;

@@ -10,7 +10,9 @@ use std::io::{IsTerminal, stdout};
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
+use vatra_api_types::routes::ReadFrontier;
 use vatra_bundle::RECEIPT_BYTES_MAX;
+use vatra_client::blocking::wait;
 use vatra_model::MemberCode;
 
 use super::exit::{Exit, usage};
@@ -96,7 +98,8 @@ fn frontier(target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     if stdout().is_terminal() && !out.is_json() {
         return Err(usage("the frontier file is binary; redirect it to a file: `vatra bundle frontier > FILE`"));
     }
-    let bytes = target.connect()?.get_bytes("/api/v1/bundle/frontier", RECEIPT_BYTES_MAX as u64)?;
+    let api = target.connect()?;
+    let bytes = wait(async { api.download(ReadFrontier {}).await?.bytes(RECEIPT_BYTES_MAX).await })?;
     if out.is_json() {
         return inspect::show_receipt(&bytes, None, out);
     }

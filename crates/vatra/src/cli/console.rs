@@ -4,11 +4,10 @@ use std::process::{Command, Stdio};
 
 use clap::Args;
 use serde_json::json;
-use ureq::http::Method;
+use vatra_api_types::routes::OfferLogin;
 
 use super::exit::Exit;
 use super::print::{self, Printer};
-use super::status::text;
 use super::target::Target;
 
 #[derive(Debug, Args)]
@@ -21,10 +20,10 @@ pub(crate) struct ConsoleArgs {
 
 pub(crate) fn run(args: &ConsoleArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let api = target.connect()?;
-    let offer = api.send(Method::POST, "/api/v1/login-codes", None, &[])?.body;
-    let address = format!("{}/#login={}", api.base().trim_end_matches('/'), text(&offer, "code"));
+    let offer = api.call(OfferLogin {})?;
+    let address = format!("{}/#login={}", api.url(), offer.code);
     if out.is_json() {
-        out.json(&json!({"address": address, "valid_for_seconds": offer["valid_for_seconds"]}))?;
+        out.json(&json!({"address": address, "valid_for_seconds": offer.valid_for_seconds}))?;
         return Ok(Exit::Success);
     }
     out.line(&address)?;

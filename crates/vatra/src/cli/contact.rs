@@ -5,20 +5,22 @@ mod fields;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use serde::Deserialize as _;
-use serde_json::{Map, Value, json};
-use ureq::http::Method;
-use vatra_model::{MemberCode, RecordPrefix, WallMs};
+use serde_json::{Value, json};
+use vatra_api_types::routes::{CreateContact, ListContacts, ReadContact, ReadRoster, RemoveContact, UpdateContact};
+use vatra_api_types::{IdempotencyKey, IfMatch, ListParameters, PageLimit, PageResponse, Receipt, Stored};
+use vatra_model::draft::{ContactDraft, ContactPatch};
+use vatra_model::schema::contact_elements::ContactKey;
+use vatra_model::view::ContactView;
+use vatra_model::{MemberCode, RecordPrefix};
 
 use self::fields::ContactFields;
-use super::api::{next_page, query};
+use super::api::join_pages;
 use super::audience::To;
 use super::exit::{Exit, usage};
 use super::input;
 use super::print::{self, Printer};
-use super::status::{effective_status, flat, text};
 use super::target::Target;
-use super::tlp::labelled;
+use super::tlp;
 
 /// Maximum number of contacts per list request.
 const PAGE_ITEMS_MAX: usize = 200;
@@ -98,7 +100,7 @@ pub(crate) fn run(command: ContactCommand, target: &Target, out: &mut Printer) -
 }
 
 fn add(args: &AddArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
-    let mut contact = read_base(args.file.as_ref())?;
+    let mut contact = input::read_object(args.file.as_deref())?;
     contact.extend(args.fields.to_json());
     if let Some(id) = &args.external_id {
         contact.insert("external_id".to_owned(), json!(id));
@@ -107,120 +109,89 @@ fn add(args: &AddArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exi
         return Err(usage("no contact fields given; specify at least --name, or use --file"));
     }
     args.to.add_to(&mut contact);
+    let api = target.connect()?;
     // The idempotency key prevents a duplicate contact if an intermediary retries the request.
-    let key = uuid::Uuid::new_v4().to_string();
-    let headers = [("idempotency-key", key.as_str())];
-    let response = target.connect()?.send(Method::POST, "/api/v1/contacts", Some(&Value::Object(contact)), &headers)?;
-    let id = response.body.get("id").and_then(Value::as_str).unwrap_or("?");
-    let is_new = response.body.get("created").and_then(Value::as_bool).unwrap_or(response.status == 201);
-    print_result(&response.body, &if is_new { format!("added {id}") } else { format!("already exists: {id}") }, out)
+    let key = Some(IdempotencyKey(uuid::Uuid::new_v4().to_string()));
+    let receipt = api.call(CreateContact { key, body: input::parse_draft(contact, ContactDraft::from_json)? })?;
+    let verb = if receipt.created { "added" } else { "already exists:" };
+    print_receipt(&receipt, &format!("{verb} {}", receipt.id), out)
 }
 
 fn list(args: &ListArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let api = target.connect()?;
-    let path = match args.member {
-        Some(member) => format!("/api/v1/roster/{member}"),
-        None => "/api/v1/contacts".to_owned(),
-    };
-    let mut items: Vec<Value> = Vec::new();
-    let mut cursor = None;
-    loop {
-        let parameters = query(&[("limit", Some(PAGE_ITEMS_MAX.to_string())), ("cursor", cursor)]);
-        let mut page = api.get(&format!("{path}{parameters}"))?;
-        let Some(Value::Array(contacts)) = page.get_mut("items").map(Value::take) else {
-            return Err(api.unexpected("list has no `items` field".to_owned()).into());
-        };
-        let is_empty = contacts.is_empty();
-        items.extend(contacts);
-        cursor = next_page(&page);
-        if cursor.is_none() || is_empty || items.len() >= LIST_ITEMS_MAX {
-            break;
+    let page = join_pages(None, LIST_ITEMS_MAX, |cursor, _| {
+        let query = ListParameters { limit: Some(PageLimit(PAGE_ITEMS_MAX)), cursor, ..ListParameters::default() };
+        match args.member {
+            Some(member) => api.call(ReadRoster { member, query }).map(|roster| roster.page),
+            None => api.call(ListContacts { query }),
         }
-    }
+    })?;
     if out.is_json() {
-        out.json(&json!({"items": items, "next": cursor, "total": items.len()}))?;
+        out.json(&PageResponse { total: page.items.len() as u64, ..page })?;
         return Ok(Exit::Success);
     }
-    out.table(&["id", "owner", "status", "name", "role", "phones", "emails"], items.iter().map(row).collect())?;
-    print::note(&format!("{} contacts", items.len()));
+    out.table(&["id", "owner", "status", "name", "role", "phones", "emails"], page.items.iter().map(row).collect())?;
+    print::note(&format!("{} contacts", page.items.len()));
     Ok(Exit::Success)
 }
 
 /// Returns whether a contact's public key has expired according to the local clock.
-fn has_expired(key: &Value) -> bool {
-    let expires = key.get("expires").and_then(|expires| WallMs::deserialize(expires).ok());
-    expires.is_some_and(|expires| expires <= input::now())
+fn has_expired(key: &ContactKey) -> bool {
+    key.expires.is_some_and(|expires| expires <= input::now())
 }
 
-fn row(contact: &Value) -> Vec<String> {
-    let keys = contact.get("keys").and_then(Value::as_array).map_or(&[][..], Vec::as_slice);
-    let elements = |field: &str, part: &str| {
-        let items = contact.get(field).and_then(Value::as_array).map_or(&[][..], Vec::as_slice);
-        items.iter().map(|item| text(item, part)).collect::<Vec<_>>().join(", ")
-    };
+fn row(contact: &Stored<ContactView>) -> Vec<String> {
+    let status = if contact.expired { "expired" } else { contact.status.as_str() };
     vec![
-        text(contact, "id"),
-        text(contact, "owner"),
-        effective_status(contact) + if keys.iter().any(has_expired) { ", key expired" } else { "" },
-        print::truncate(&labelled(contact, &text(contact, "name")), 30),
-        text(contact, "role"),
-        elements("phones", "number"),
-        elements("emails", "address"),
+        contact.id.to_string(),
+        contact.owner.to_string(),
+        status.to_owned() + if contact.keys.iter().any(has_expired) { ", key expired" } else { "" },
+        print::truncate(&tlp::contact_name(contact), 30),
+        contact.role.map_or("-", |role| role.as_str()).to_owned(),
+        Vec::from_iter(contact.phones.iter().map(|phone| phone.number.as_str())).join(", "),
+        Vec::from_iter(contact.emails.iter().map(|email| email.address.as_str())).join(", "),
     ]
 }
 
 fn show(id: RecordPrefix, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let api = target.connect()?;
-    let contact = api.get(&format!("/api/v1/contacts/{}", api.contact_id(id)?))?;
+    let mut contact = api.call(ReadContact { id: api.contact_id(id)? })?;
     if out.is_json() {
         out.json(&contact)?;
         return Ok(Exit::Success);
     }
-    out.line(&print::bold(&print::sanitize(&labelled(&contact, &text(&contact, "name")))))?;
-    for (name, value) in contact.as_object().into_iter().flatten() {
-        if name == "name" || value.is_null() || value.as_array().is_some_and(Vec::is_empty) {
-            continue;
-        }
-        let value = match value {
-            Value::Array(items) => {
-                let suffix = |item| if name == "keys" && has_expired(item) { " (expired)" } else { "" };
-                items.iter().map(|item| flat(item) + suffix(item)).collect::<Vec<_>>().join("; ")
-            }
-            value => flat(value),
-        };
+    out.line(&print::bold(&print::sanitize(&tlp::contact_name(&contact))))?;
+    // Omit the name from the fields, and format the keys separately to mark those that have expired.
+    contact.view.name.clear();
+    let format_key = |key: ContactKey| print::flat(&key) + if has_expired(&key) { " (expired)" } else { "" };
+    let keys = Vec::from_iter(contact.view.keys.drain(..).map(format_key));
+    let mut fields = print::fields(&contact, "; ");
+    fields.extend((!keys.is_empty()).then(|| ("keys".to_owned(), keys.join("; "))));
+    for (name, value) in fields {
         out.line(&format!("  {name:<16}{}", print::sanitize(&value)))?;
     }
     Ok(Exit::Success)
 }
 
 fn update(args: &UpdateArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
-    let mut fields = read_base(args.file.as_ref())?;
+    let mut fields = input::read_object(args.file.as_deref())?;
     fields.extend(args.fields.to_json());
     let patch = input::patch(fields, &args.clear, &args.add, &args.remove)?;
     let api = target.connect()?;
     let id = api.contact_id(args.id)?;
-    let response = api.send(Method::PATCH, &format!("/api/v1/contacts/{id}"), Some(&Value::Object(patch)), &[])?;
-    print_result(&response.body, &format!("updated {id}"), out)
+    let body = input::parse_patch(patch, ContactPatch::from_json)?;
+    print_receipt(&api.call(UpdateContact { id, if_match: IfMatch::default(), body })?, &format!("updated {id}"), out)
 }
 
 fn remove(id: RecordPrefix, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let api = target.connect()?;
     let id = api.contact_id(id)?;
-    let response = api.send(Method::DELETE, &format!("/api/v1/contacts/{id}"), None, &[])?;
-    print_result(&response.body, &format!("removed {id}"), out)
+    print_receipt(&api.call(RemoveContact { id, if_match: IfMatch::default() })?, &format!("removed {id}"), out)
 }
 
-fn read_base(file: Option<&PathBuf>) -> anyhow::Result<Map<String, Value>> {
-    file.map_or_else(|| Ok(Map::new()), |path| input::read_object(path))
-}
-
-fn print_result(response: &Value, summary: &str, out: &mut Printer) -> anyhow::Result<Exit> {
-    super::alert::warn_if_near_limit(response);
-    if out.is_json() {
-        out.json(response)?
-    } else {
-        out.line(&print::sanitize(summary))?
-    }
+fn print_receipt(receipt: &Receipt, summary: &str, out: &mut Printer) -> anyhow::Result<Exit> {
+    super::alert::warn_if_near_limit(receipt);
+    out.json_or_line(receipt, summary)?;
     Ok(Exit::Success)
 }
 
@@ -230,9 +201,18 @@ mod tests {
 
     #[test]
     fn expired_key_is_marked() {
-        let contact = |expires: &str| json!({"status": "active", "keys": [{"kind": "openpgp", "expires": expires}]});
+        let contact = |expires: &str| {
+            let contact = json!({
+                "record": "contact", "id": "ab".repeat(16), "code": "108M-SBXH", "owner": "UA", "writers": ["UA"],
+                "status": "active", "name": "Duty desk", "tlp": "green", "version": [], "newer_than_node": false,
+                "issued_at": "2020-01-01T00:00:00Z", "modified_at": "2020-01-01T00:00:00.000000Z",
+                "received_at": "2020-01-01T00:00:00Z",
+                "keys": [{"kind": "openpgp", "fingerprint": "00", "expires": expires}],
+            });
+            serde_json::from_value::<Stored<ContactView>>(contact).unwrap()
+        };
         assert_eq!(row(&contact("2020-01-01T00:00:00Z"))[2], "active, key expired");
         assert_eq!(row(&contact("2999-01-01T00:00:00Z"))[2], "active");
-        assert_eq!(row(&json!({"status": "active", "expired": true}))[2], "expired");
+        assert_eq!(row(&Stored { expired: true, ..contact("2999-01-01T00:00:00Z") })[2], "expired");
     }
 }

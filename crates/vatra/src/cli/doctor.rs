@@ -3,13 +3,15 @@
 use std::time::Duration;
 
 use clap::Args;
-use serde_json::Value;
+use vatra_api_types::routes::{Diagnose, Live};
+use vatra_api_types::{Diagnosis, Finding, IssueSeverity, RunState};
+use vatra_client::Error;
+use vatra_client::blocking::wait;
 use vatra_node::health;
 
-use super::api::ApiError;
 use super::exit::{Exit, usage};
 use super::print::{self, Printer, health, wrap};
-use super::status::{format_time, text};
+use super::status::with_since;
 use super::target::Target;
 
 #[derive(Debug, Args)]
@@ -27,16 +29,15 @@ pub(crate) struct DoctorArgs {
 /// Queries a running node, or inspects the directory of a stopped node, and prints the findings.
 pub(crate) fn run(args: &DoctorArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let (diagnosis, source) = examine(args, target)?;
-    let is_healthy = diagnosis.get("healthy").and_then(Value::as_bool).unwrap_or(false);
-    let findings = diagnosis.get("findings").and_then(Value::as_array).map_or(&[][..], Vec::as_slice);
-    let is_expected_stop = args.stopped && findings.iter().all(|finding| text(finding, "severity") == "note");
-    let exit = if is_healthy || is_expected_stop { Exit::Success } else { Exit::Failure };
+    let is_expected_stop =
+        args.stopped && diagnosis.findings.iter().all(|finding| finding.severity == IssueSeverity::Note);
+    let exit = if diagnosis.healthy || is_expected_stop { Exit::Success } else { Exit::Failure };
     if out.is_json() {
         out.json(&diagnosis)?;
         return Ok(exit);
     }
-    out.line(&health(exit == Exit::Success, &heading(&diagnosis, findings, source)))?;
-    for finding in findings {
+    out.line(&health(exit == Exit::Success, &heading(&diagnosis, source)))?;
+    for finding in &diagnosis.findings {
         out.line("")?;
         for line in finding_lines(finding) {
             out.line(&line)?;
@@ -55,17 +56,17 @@ enum DiagnosisSource {
     Directory,
 }
 
-fn examine(args: &DoctorArgs, target: &Target) -> anyhow::Result<(Value, DiagnosisSource)> {
+fn examine(args: &DoctorArgs, target: &Target) -> anyhow::Result<(Diagnosis, DiagnosisSource)> {
     let api_error = if args.stopped {
         None
     } else {
-        match target.connect_with_timeout(DIAGNOSIS_TIMEOUT).and_then(|api| Ok(api.get("/api/v1/doctor")?)) {
+        match target.connect_with_timeout(DIAGNOSIS_TIMEOUT).and_then(|api| Ok(api.call(Diagnose {})?)) {
             Ok(diagnosis) => return Ok((diagnosis, DiagnosisSource::Node)),
             Err(error) => {
                 let is_unavailable = match error.downcast_ref() {
-                    Some(ApiError::Unreachable { .. }) => true,
+                    Some(Error::Unreachable { .. }) => true,
                     // The node is shutting down or overloaded.
-                    Some(ApiError::Problem(problem)) => problem.status == 503,
+                    Some(Error::Rejected(problem)) => problem.status == 503,
                     _ => false,
                 };
                 // An I/O error means that the token could not be read. If the node is alive, report that error instead
@@ -84,28 +85,28 @@ fn examine(args: &DoctorArgs, target: &Target) -> anyhow::Result<(Value, Diagnos
     };
     let dir =
         target.dir.as_ref().ok_or_else(|| usage("--stopped requires a node directory; specify it with --dir DIR"))?;
-    Ok((serde_json::to_value(health::diagnose_offline(dir, api_error.as_deref())?)?, DiagnosisSource::Directory))
+    Ok((health::diagnose_offline(dir, api_error.as_deref())?, DiagnosisSource::Directory))
 }
 
 /// Returns whether a server responds at the node's API address.
 fn is_responding(target: &Target) -> bool {
     let api = target.connect_without_token();
-    api.is_ok_and(|api| !matches!(api.get("/livez"), Err(ApiError::Unreachable { .. })))
+    api.is_ok_and(|api| !matches!(wait(api.download(Live {})), Err(Error::Unreachable { .. })))
 }
 
-fn heading(diagnosis: &Value, findings: &[Value], source: DiagnosisSource) -> String {
-    let count = |severity: &str| findings.iter().filter(|finding| text(finding, "severity") == severity).count();
-    let node_name = print::sanitize(&format!("{} of {}", text(diagnosis, "name"), text(diagnosis, "member")));
-    let has = |code: &str| findings.iter().any(|finding| text(finding, "code") == code);
+fn heading(diagnosis: &Diagnosis, source: DiagnosisSource) -> String {
+    let count = |severity| diagnosis.findings.iter().filter(|finding| finding.severity == severity).count();
+    let node_name = print::sanitize(&format!("{} of {}", diagnosis.name, diagnosis.member));
+    let has = |code: &str| diagnosis.findings.iter().any(|finding| finding.code == code);
     let state = match source {
         DiagnosisSource::Node => "running",
         DiagnosisSource::Directory if has(health::RUNNING) => "running",
         DiagnosisSource::Directory if has(health::SILENT) => "not responding",
         DiagnosisSource::Directory => "not running",
     };
-    match (count("critical"), count("warning")) {
-        (0, 0) if text(diagnosis, "state") == "starting" => format!("STARTING  {node_name}, {state}: no links yet"),
-        (0, 0) if text(diagnosis, "state") == "stopped" => {
+    match (count(IssueSeverity::Critical), count(IssueSeverity::Warning)) {
+        (0, 0) if diagnosis.state == RunState::Starting => format!("STARTING  {node_name}, {state}: no links yet"),
+        (0, 0) if diagnosis.state == RunState::Stopped => {
             format!("STOPPED  {node_name}, {state}: no problems found in the node directory")
         }
         (0, 0) => format!("HEALTHY  {node_name}, {state}: no problems found"),
@@ -113,23 +114,17 @@ fn heading(diagnosis: &Value, findings: &[Value], source: DiagnosisSource) -> St
     }
 }
 
-fn finding_lines(finding: &Value) -> Vec<String> {
-    let severity = text(finding, "severity");
-    let label = print::issue_severity(&severity, &format!("{:<8}", severity.to_uppercase()));
-    let since = match finding.get("since").and_then(Value::as_str) {
-        Some(since) => format!(" (since {})", format_time(since)),
-        None => String::new(),
-    };
-    let message = print::sanitize(&format!("{}{since}", text(finding, "message")));
-    let code = print::sanitize(&text(finding, "code"));
-    let mut lines = wrap(&format!("{code}: {message}"), WIDTH);
+fn finding_lines(finding: &Finding) -> Vec<String> {
+    let label = print::issue_severity(finding.severity, &format!("{:<8}", finding.severity.as_str().to_uppercase()));
+    let message = format!("{}: {}", finding.code, with_since(&finding.message, finding.since));
+    let mut lines = wrap(&print::sanitize(&message), WIDTH);
     if let Some(first) = lines.first_mut() {
         *first = format!("{label} {first}");
     }
     for line in lines.iter_mut().skip(1) {
         line.insert_str(0, INDENT);
     }
-    let remedy = format!("-> {}", print::sanitize(&text(finding, "remedy")));
+    let remedy = format!("-> {}", print::sanitize(&finding.remedy));
     lines.extend(wrap(&remedy, WIDTH).into_iter().map(|line| format!("{INDENT}{line}")));
     lines
 }
@@ -140,40 +135,45 @@ const INDENT: &str = "         ";
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use vatra_model::WallMs;
 
     use super::*;
 
+    fn finding(severity: IssueSeverity, code: &'static str) -> Finding {
+        let (message, remedy) = (String::new(), "check NTP".to_owned());
+        Finding { severity, code: code.into(), subject: None, message, remedy, since: None, records: Vec::new() }
+    }
+
     #[test]
     fn heading_summarises_node_health() {
-        let node = json!({"name": "kyiv-1", "member": "UA"});
-        let note = json!({"severity": "note"});
+        use {DiagnosisSource::*, IssueSeverity::*, RunState::*};
+        let heading_of = |state, findings, source| {
+            let (key, member) = ("ab".repeat(32).parse().unwrap(), "UA".parse().unwrap());
+            heading(&Diagnosis::new(key, "kyiv-1".to_owned(), member, WallMs(0), state, findings), source)
+        };
         assert_eq!(
-            heading(&node, std::slice::from_ref(&note), DiagnosisSource::Node),
+            heading_of(Running, vec![finding(Note, "a")], Node),
             "HEALTHY  kyiv-1 of UA, running: no problems found"
         );
-        let findings = [note, json!({"severity": "critical"}), json!({"severity": "warning"})];
         assert_eq!(
-            heading(&node, &findings, DiagnosisSource::Directory),
+            heading_of(Stopped, vec![finding(Note, "a"), finding(Critical, "b"), finding(Warning, "c")], Directory),
             "UNHEALTHY  kyiv-1 of UA, not running: 1 critical, 1 warnings"
         );
-        let with_state = |state: &str| json!({"name": "kyiv-1", "member": "UA", "state": state});
-        let heading_of = |state, source| heading(&with_state(state), &[], source);
-        assert_eq!(heading_of("starting", DiagnosisSource::Node), "STARTING  kyiv-1 of UA, running: no links yet");
-        assert!(heading_of("stopped", DiagnosisSource::Directory).starts_with("STOPPED  kyiv-1 of UA, not running:"));
-        let running = [json!({"severity": "warning", "code": "node-running"})];
+        assert_eq!(heading_of(Starting, vec![], Node), "STARTING  kyiv-1 of UA, running: no links yet");
+        assert!(heading_of(Stopped, vec![], Directory).starts_with("STOPPED  kyiv-1 of UA, not running:"));
         assert_eq!(
-            heading(&node, &running, DiagnosisSource::Directory),
+            heading_of(Running, vec![finding(Warning, "node-running")], Directory),
             "UNHEALTHY  kyiv-1 of UA, running: 0 critical, 1 warnings"
         );
     }
 
     #[test]
     fn finding_is_wrapped_and_stripped_of_escapes() {
-        let finding = json!({
-            "severity": "warning", "code": "peer-clock", "message": format!("{} \u{1b}[2J end", "word ".repeat(50)),
-            "remedy": "check NTP", "since": "2026-11-27T08:00:12.345Z",
-        });
+        let finding = Finding {
+            message: format!("{} \u{1b}[2J end", "word ".repeat(50)),
+            since: WallMs::parse("2026-11-27T08:00:12.345Z"),
+            ..finding(IssueSeverity::Warning, "peer-clock")
+        };
         let lines = finding_lines(&finding);
         assert!(lines.len() > 3, "{lines:?}");
         assert!(!lines.concat().contains("\u{1b}[2J"), "{lines:?}");

@@ -3,17 +3,17 @@
 use std::fmt::Write as _;
 
 use clap::{Args, Subcommand};
-use serde_json::Value;
-use vatra_api::limits::DUTY_ALERTS_MAX;
+use vatra_api_types::limits::DUTY_ALERTS_MAX;
+use vatra_api_types::routes::ReadDuty;
+use vatra_api_types::{DutyAlert, DutyReport, OnCall};
 use vatra_formats::export::tlp_label;
 use vatra_model::WallMs;
 
 use super::alert::short_minutes;
-use super::api::query;
 use super::exit::Exit;
 use super::input;
 use super::print::{self, Printer, truncate};
-use super::status::{format_time, text};
+use super::status::format_time;
 use super::target::Target;
 use super::tlp::{self, labelled};
 
@@ -42,22 +42,27 @@ pub(crate) enum DutyCommand {
     Handover,
 }
 
-/// One section of the summary: its field in the API response and its heading.
-struct Section {
-    field: &'static str,
+/// One list of alerts in the summary.
+struct Section<'a> {
     heading: &'static str,
+    alerts: &'a [DutyAlert],
+    /// Whether the table has a column for the members that lack each alert.
+    shows_missing: bool,
 }
 
-const SECTIONS: [Section; 4] = [
-    Section { field: "unanswered", heading: "Awaiting our response" },
-    Section { field: "changed_since_answer", heading: "Severity raised since acknowledgement" },
-    Section { field: "not_reached", heading: "Not delivered to all members (notify by telephone)" },
-    Section { field: "new", heading: "New" },
-];
+fn sections(duty: &DutyReport) -> [Section<'_>; 4] {
+    let section = |heading, alerts| Section { heading, alerts, shows_missing: false };
+    let not_reached = section("Not delivered to all members (notify by telephone)", &duty.not_reached);
+    [
+        section("Awaiting our response", &duty.unanswered),
+        section("Severity raised since acknowledgement", &duty.changed_since_answer),
+        Section { shows_missing: true, ..not_reached },
+        section("New", &duty.new),
+    ]
+}
 
 pub(crate) fn run(args: &DutyArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
-    let since = args.since.map(|since| since.to_string());
-    let duty = target.connect()?.get(&format!("/api/v1/duty{}", query(&[("since", since)])))?;
+    let duty = target.connect()?.call(ReadDuty { since: args.since })?;
     if out.is_json() {
         out.json(&duty)?;
     } else if args.command.is_some() {
@@ -68,43 +73,31 @@ pub(crate) fn run(args: &DutyArgs, target: &Target, out: &mut Printer) -> anyhow
     Ok(Exit::Success)
 }
 
-fn items<'a>(duty: &'a Value, field: &str) -> &'a [Value] {
-    duty.get(field).and_then(Value::as_array).map_or(&[], Vec::as_slice)
-}
-
 /// Formats the length of a list. A list at the API's limit may be truncated.
-fn count(alerts: &[Value]) -> String {
+fn count(alerts: &[DutyAlert]) -> String {
     if alerts.len() < DUTY_ALERTS_MAX { alerts.len().to_string() } else { format!("{DUTY_ALERTS_MAX} or more") }
 }
 
-fn missing(alert: &Value) -> String {
-    items(alert, "missing").iter().filter_map(Value::as_str).collect::<Vec<_>>().join(", ")
-}
-
-/// Returns the name of the operator at this site who has claimed the alert, or an empty string.
-fn assignee(alert: &Value) -> String {
-    let by = alert.pointer("/claim/by").and_then(Value::as_str).unwrap_or_default();
-    truncate(by, CLAIMANT_CHARS)
-}
-
-fn show(duty: &Value, out: &mut Printer) -> anyhow::Result<()> {
-    out.line(&tlp::heading(tlp::of(duty)))?;
-    out.line(&format!("since {}", format_time(&text(duty, "since"))))?;
-    for Section { field, heading } in SECTIONS {
-        let alerts = items(duty, field);
+fn show(duty: &DutyReport, out: &mut Printer) -> anyhow::Result<()> {
+    out.line(&tlp::heading(duty.tlp))?;
+    out.line(&format!("since {}", format_time(duty.since)))?;
+    for Section { heading, alerts, shows_missing } in sections(duty) {
         if alerts.is_empty() {
             continue;
         }
         out.line("")?;
         out.line(&print::bold(&format!("{heading}: {}", count(alerts))))?;
-        let shows_missing = field == "not_reached";
-        let row = |alert: &Value| {
-            let mut row =
-                ["severity", "owner", "received_at", "code", "title"].map(|field| text(alert, field)).to_vec();
-            row[2] = short_minutes(&row[2]);
-            row[4] = truncate(&labelled(alert, &row[4]), if shows_missing { TITLE_CHARS_NARROW } else { TITLE_CHARS });
-            row.extend(shows_missing.then(|| missing(alert)));
-            row.push(assignee(alert));
+        let title_chars = if shows_missing { TITLE_CHARS_NARROW } else { TITLE_CHARS };
+        let row = |alert: &DutyAlert| {
+            let mut row = vec![
+                alert.severity.to_string(),
+                alert.owner.to_string(),
+                short_minutes(alert.received_at),
+                alert.code.clone(),
+                truncate(&labelled(alert.tlp, &alert.title), title_chars),
+            ];
+            row.extend(shows_missing.then(|| print::flat(&alert.missing)));
+            row.push(alert.claim.as_ref().map_or_else(String::new, |claim| truncate(&claim.by, CLAIMANT_CHARS)));
             row
         };
         let mut headings = vec!["severity", "owner", "received", "code", "title"];
@@ -115,80 +108,60 @@ fn show(duty: &Value, out: &mut Printer) -> anyhow::Result<()> {
             out.line(&format!("and {} more; use --json to list all", alerts.len() - LINES_MAX))?;
         }
     }
-    if SECTIONS.iter().all(|list| items(duty, list.field).is_empty()) {
+    if sections(duty).iter().all(|section| section.alerts.is_empty()) {
         out.line("no new alerts, none awaiting a response, and all active alerts delivered")?;
     }
     out.line("")?;
     out.line(&print::bold("On call now"))?;
-    let row = |call: &Value| {
-        let reach = if call["unreachable"] == true { "unreachable" } else { "" };
+    let row = |call: &OnCall| {
         vec![
-            text(call, "member"),
-            phone_number(call),
-            text(call, "local_time"),
-            labelled(call, &contact_name(call)),
-            format_time(&text(call, "as_of")),
-            reach.to_owned(),
+            call.member.to_string(),
+            phone_number(call).to_owned(),
+            call.local_time.as_deref().unwrap_or("-").to_owned(),
+            labelled_contact(call, &contact_name(call)),
+            call.as_of.map_or_else(|| "-".to_owned(), format_time),
+            if call.unreachable { "unreachable" } else { "" }.to_owned(),
         ]
     };
-    out.table(
-        &["member", "phone", "local time", "contact", "as of", ""],
-        items(duty, "on_call").iter().map(row).collect(),
-    )?;
+    out.table(&["member", "phone", "local time", "contact", "as of", ""], duty.on_call.iter().map(row).collect())?;
     Ok(())
 }
 
-fn phone_number(call: &Value) -> String {
-    items(call, "phones").first().map_or_else(|| "no number".to_owned(), |phone| text(phone, "number"))
+fn phone_number(call: &OnCall) -> &str {
+    call.phones.first().map_or("no number", |phone| &phone.number)
 }
 
-fn contact_name(call: &Value) -> String {
-    match call.get("person").and_then(Value::as_str) {
-        Some(person) => format!("{person} ({})", text(call, "name")),
-        None => text(call, "name"),
-    }
+fn contact_name(call: &OnCall) -> String {
+    let name = call.name.as_deref().unwrap_or("-");
+    call.person.as_ref().map_or_else(|| name.to_owned(), |person| format!("{person} ({name})"))
+}
+
+fn labelled_contact(call: &OnCall, name: &str) -> String {
+    call.tlp.map_or_else(|| name.to_owned(), |tlp| labelled(tlp, name))
 }
 
 /// Renders the shift handover as Markdown that is also readable as plain text.
-fn handover(duty: &Value) -> String {
-    let label = tlp_label(tlp::of(duty));
-    let mut page = format!(
-        "# {label} Shift handover, {} UTC\n\nSince {} UTC.\n",
-        format_time(&text(duty, "at")),
-        format_time(&text(duty, "since"))
-    );
-    for Section { field, heading } in SECTIONS {
-        let alerts = items(duty, field);
+fn handover(duty: &DutyReport) -> String {
+    let (label, at, since) = (tlp_label(duty.tlp), format_time(duty.at), format_time(duty.since));
+    let mut page = format!("# {label} Shift handover, {at} UTC\n\nSince {since} UTC.\n");
+    for Section { heading, alerts, .. } in sections(duty) {
         let _ =
             write!(page, "\n## {heading}: {}\n\n", if alerts.is_empty() { "none".to_owned() } else { count(alerts) });
-        for alert in alerts {
-            let undelivered = missing(alert);
-            let undelivered =
-                if undelivered.is_empty() { undelivered } else { format!("; not delivered to {undelivered}") };
-            let assigned = alert.pointer("/claim/by").and_then(Value::as_str);
-            let assigned = assigned.map_or_else(String::new, |by| format!("; assigned to {}", escape_markdown(by)));
-            let _ = writeln!(
-                page,
-                "- {} {} of {}: {}{undelivered}{assigned}",
-                text(alert, "code"),
-                text(alert, "severity"),
-                text(alert, "owner"),
-                labelled(alert, &escape_markdown(&text(alert, "title")))
-            );
+        for DutyAlert { code, severity, owner, tlp, title, missing, claim, .. } in alerts {
+            let _ = write!(page, "- {code} {severity} of {owner}: {}", labelled(*tlp, &escape_markdown(title)));
+            if !missing.is_empty() {
+                let _ = write!(page, "; not delivered to {}", print::flat(missing));
+            }
+            page.extend(claim.as_ref().map(|claim| format!("; assigned to {}", escape_markdown(&claim.by))));
+            page.push('\n');
         }
     }
     page.push_str("\n## On call now\n\n");
-    for call in items(duty, "on_call") {
-        let local_time = call.get("local_time").and_then(Value::as_str);
-        let local_time = local_time.map_or_else(String::new, |time| format!(", local time {time}"));
-        let reach = if call["unreachable"] == true { "; UNREACHABLE" } else { "" };
-        let _ = writeln!(
-            page,
-            "- {}: {} {}{local_time}{reach}",
-            text(call, "member"),
-            phone_number(call),
-            labelled(call, &escape_markdown(&contact_name(call)))
-        );
+    for call in &duty.on_call {
+        let name = labelled_contact(call, &escape_markdown(&contact_name(call)));
+        let local_time = call.local_time.as_ref().map_or_else(String::new, |time| format!(", local time {time}"));
+        let reach = if call.unreachable { "; UNREACHABLE" } else { "" };
+        let _ = writeln!(page, "- {}: {} {name}{local_time}{reach}", call.member, phone_number(call));
     }
     let _ = write!(page, "\n## Notes\n\n\n\n{label}\n");
     page
@@ -222,16 +195,19 @@ mod tests {
 
     #[test]
     fn handover_lists_undelivered_members_and_phone_numbers() {
+        let at = "2026-12-20T06:00:00Z";
         let alert = json!({
+            "id": "ab".repeat(16), "tlp": "green", "received_at": at,
             "code": "108M-SBXH", "severity": "severe", "owner": "UA", "title": "Substation\u{7} tripped", "missing": ["PL"],
-            "claim": {"by": "Olena"},
+            "claim": {"by": "Olena", "node": "ua-1", "since": at, "until": at, "token": 1},
         });
         let duty = json!({
-            "at": "2026-12-20T06:00:00Z", "since": "2026-12-19T22:00:00Z", "not_reached": [alert],
+            "tlp": "green", "at": at, "since": "2026-12-19T22:00:00Z", "not_reached": [alert],
+            "new": [], "unanswered": [], "changed_since_answer": [],
             "on_call": [{"member": "PL", "phones": [{"number": "+48 22 000 000"}], "name": "Duty desk",
                 "local_time": "07:00", "unreachable": true}],
         });
-        let page = handover(&duty);
+        let page = handover(&serde_json::from_value(duty).unwrap());
         assert!(page.contains("- 108M-SBXH severe of UA: Substation"), "{page}");
         assert!(page.contains("not delivered to PL; assigned to Olena") && !page.contains('\u{7}'), "{page}");
         assert!(page.contains("- PL: +48 22 000 000 Duty desk, local time 07:00; UNREACHABLE"), "{page}");

@@ -7,17 +7,17 @@ mod script;
 
 use std::path::PathBuf;
 
-use anyhow::Context;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
-use ureq::http::Method;
-use vatra_api::{ControlCommand, ExerciseStatus};
+use vatra_api_types::routes::{ControlExercise, ListAlerts, ListExercises, StartExercise};
+use vatra_api_types::{ControlCommand, CursorText, ExerciseStatus, Filters, ListParameters, PageResponse, StartBody};
+use vatra_client::Error;
 use vatra_model::WallMs;
 use vatra_model::schema::enums::Tlp;
 use vatra_model::view::AlertView;
 
 use self::script::{ExerciseTime, Script, Step};
-use super::api::{Api, next_page, query};
+use super::api::Api;
 use super::exit::Exit;
 use super::input;
 use super::print::{self, Printer};
@@ -96,7 +96,9 @@ struct ExerciseState {
 impl ExerciseState {
     fn read(api: &Api, name: &str) -> anyhow::Result<ExerciseState> {
         let exercise = find(api, name)?;
-        let mut alerts: Vec<AlertView> = serde_json::from_value(all_pages(api, "/api/v1/alerts", Some(name))?.into())?;
+        let query = ListParameters { filters: Filters::default().with("exercise", name), ..ListParameters::default() };
+        let items = all_pages(|cursor| api.call(ListAlerts { query: ListParameters { cursor, ..query.clone() } }))?;
+        let mut alerts = Vec::from_iter(items.into_iter().map(|item| item.alert.view));
         alerts.retain(|alert| exercise.members.contains(alert.owner));
         let tlp = alerts.iter().map(|alert| alert.tlp).fold(Tlp::Green, Tlp::max);
         alerts.retain(|alert| alert.id != exercise.announcement);
@@ -144,37 +146,23 @@ impl ExerciseState {
     }
 }
 
-fn all_pages(api: &Api, path: &str, exercise: Option<&str>) -> anyhow::Result<Vec<Value>> {
-    let (mut items, mut cursor) = (Vec::new(), None);
-    loop {
-        let mut page =
-            api.get(&format!("{path}{}", query(&[("exercise", exercise.map(str::to_owned)), ("cursor", cursor)])))?;
-        items.append(page["items"].as_array_mut().context("list has no `items` field")?);
-        cursor = next_page(&page);
-        if cursor.is_none() {
-            return Ok(items);
-        }
+/// Returns the items of all pages of a list. `fetch` requests the page at a cursor.
+fn all_pages<T>(fetch: impl Fn(Option<CursorText>) -> Result<PageResponse<T>, Error>) -> Result<Vec<T>, Error> {
+    let mut all = fetch(None)?;
+    while let Some(cursor) = all.next {
+        let page = fetch(Some(cursor))?;
+        all.items.extend(page.items);
+        all.next = page.next;
     }
-}
-
-fn list_exercises(api: &Api) -> anyhow::Result<Vec<ExerciseStatus>> {
-    Ok(serde_json::from_value(all_pages(api, "/api/v1/exercises", None)?.into())?)
+    Ok(all.items)
 }
 
 fn find(api: &Api, name: &str) -> anyhow::Result<ExerciseStatus> {
-    Ok(ExerciseStatus::find(&list_exercises(api)?, name)?.clone())
+    Ok(ExerciseStatus::find(&api.call(ListExercises {})?.items, name)?.clone())
 }
 
-fn post(api: &Api, path: &str, body: &Value) -> anyhow::Result<Value> {
-    Ok(api.send(Method::POST, &format!("/api/v1/{path}"), Some(body), &[])?.body)
-}
-
-fn control(api: &Api, name: &str, command: &ControlCommand) -> anyhow::Result<ExerciseStatus> {
-    Ok(serde_json::from_value(post(
-        api,
-        &format!("exercises/{}/control", super::api::percent_encode(name)),
-        &json!(command),
-    )?)?)
+fn control(api: &Api, name: &str, command: ControlCommand) -> Result<ExerciseStatus, Error> {
+    api.call(ControlExercise { exercise: vatra_api_types::ExerciseName(name.to_owned()), body: command })
 }
 
 /// Returns the speed at which the clock last ran, or `None` if it has never been started.
@@ -199,21 +187,21 @@ pub(crate) fn run(command: ExerciseCommand, target: &Target, out: &mut Printer) 
     let api = &target.connect()?;
     let exercise = match command {
         ExerciseCommand::Start { name, members, until } => {
-            serde_json::from_value(post(api, "exercises", &json!({"name": name, "members": members, "until": until}))?)?
+            api.call(StartExercise { body: StartBody { name, members, until } })?
         }
-        ExerciseCommand::Stop(which) => control(api, &which.name, &ControlCommand::Stop {})?,
-        ExerciseCommand::Pause(which) => control(api, &which.name, &ControlCommand::Pause {})?,
+        ExerciseCommand::Stop(which) => control(api, &which.name, ControlCommand::Stop {})?,
+        ExerciseCommand::Pause(which) => control(api, &which.name, ControlCommand::Pause {})?,
         ExerciseCommand::Skip { which, step } => {
             print::hint("confirm that the script has this step with `vatra exercise status NAME --script FILE`");
-            control(api, &which.name, &ControlCommand::Skip { step })?
+            control(api, &which.name, ControlCommand::Skip { step })?
         }
         ExerciseCommand::Resume { which, speed } => control(
             api,
             &which.name,
-            &ControlCommand::Run { speed: speed.or(last_speed(&find(api, &which.name)?)).unwrap_or(1) },
+            ControlCommand::Run { speed: speed.or(last_speed(&find(api, &which.name)?)).unwrap_or(1) },
         )?,
         ExerciseCommand::Status { name: None, .. } => {
-            let all = list_exercises(api)?;
+            let all = api.call(ListExercises {})?.items;
             return show(&all, &json!(all), out);
         }
         ExerciseCommand::Status { name: Some(name), script: None } => find(api, &name)?,

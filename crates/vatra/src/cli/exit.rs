@@ -6,8 +6,7 @@ use std::process::ExitCode;
 use thiserror::Error;
 use vatra_node::privileges;
 
-use super::api::ApiError;
-use super::print;
+use super::{hints, print};
 
 /// Description of the exit codes for `--help` and the manual pages.
 pub(crate) const HELP: &str = "\
@@ -58,7 +57,7 @@ pub(crate) fn report(error: &anyhow::Error) -> Exit {
     }
     let exit = classify(error);
     print::error(&format!("{error:#}"));
-    if let Some(remedy) = error.downcast_ref::<ApiError>().and_then(ApiError::remedy) {
+    if let Some(remedy) = error.downcast_ref().and_then(hints::for_error) {
         print::hint(&remedy);
     }
     if let Some(user) = privileges::node_user().filter(|_| privileges::is_denied(error)) {
@@ -77,8 +76,9 @@ fn classify(error: &anyhow::Error) -> Exit {
     if error.downcast_ref::<UsageError>().is_some() {
         return Exit::Usage;
     }
-    match error.downcast_ref::<ApiError>() {
-        Some(ApiError::Unreachable { .. }) => Exit::Unreachable,
+    match error.downcast_ref() {
+        Some(vatra_client::Error::Usage(_)) => Exit::Usage,
+        Some(vatra_client::Error::Unreachable { .. }) => Exit::Unreachable,
         _ => Exit::Failure,
     }
 }

@@ -4,8 +4,8 @@
 //! instead, so the error and its hint must name those.
 
 use clap::{ArgMatches, Command};
-
-use super::api::{ApiError, Problem};
+use vatra_api_types::{Problem, ProblemDetails};
+use vatra_client::Error;
 
 /// API syntax that occurs in remedies, and its replacement. The replacement runs to the end of the remedy.
 const REMEDY_ENDINGS: &[(&str, &str)] = &[
@@ -13,6 +13,23 @@ const REMEDY_ENDINGS: &[(&str, &str)] = &[
     ("\"takes_over\":", "--take-over"),
     ("retry with its current ETag", "repeat the command"),
 ];
+
+/// Returns a hint for the operator, taken from the problem document or derived from the kind of error.
+pub(super) fn for_error(error: &Error) -> Option<String> {
+    let hint = match error {
+        Error::Rejected(problem) => return problem.remedy.as_deref().map(cli_remedy),
+        Error::Unreachable { .. } => "check that the node is running and that this is its [api] listen address",
+        Error::Tls { reason: rustls::Error::AlertReceived(_), .. } => {
+            "the node may require a client certificate; pass it with --cert FILE"
+        }
+        Error::Tls { reason: rustls::Error::InvalidMessage(_), .. } => {
+            "this port does not use TLS; connect with http://"
+        }
+        Error::Tls { .. } => "pass the CA certificate that signed the node's certificate with --ca FILE",
+        Error::Usage(_) | Error::Unexpected { .. } => return None,
+    };
+    Some(hint.to_owned())
+}
 
 /// Rewrites a remedy from the node so that it names options instead of API syntax.
 pub(super) fn cli_remedy(remedy: &str) -> String {
@@ -30,10 +47,11 @@ pub(super) fn name_options(mut error: anyhow::Error, root: &Command, matches: &A
     {
         (command, matches) = (child, child_matches);
     }
-    if let Some(ApiError::Problem(problem)) = error.downcast_mut() {
+    if let Some(Error::Rejected(problem)) = error.downcast_mut() {
         rename_field(problem, command, matches);
         if command.get_arguments().any(|argument| argument.get_long() == Some("idempotency-key")) {
-            for text in [&mut problem.detail, &mut problem.remedy].into_iter().flatten() {
+            let ProblemDetails { detail, remedy, .. } = &mut **problem;
+            for text in remedy.iter_mut().chain([detail]) {
                 *text = text.replace("Idempotency-Key", "--idempotency-key");
             }
         }
@@ -46,8 +64,8 @@ fn rename_field(problem: &mut Problem, command: &Command, matches: &ArgMatches) 
     let Some(option) = option_for(&field, command, matches) else { return };
     // Keep the path into a structured value, such as `indicators[2].value`: the option alone does not locate it.
     let name = if field.contains('.') { format!("{option} ({field})") } else { option };
-    if let Some(rest) = problem.detail.as_deref().and_then(|detail| detail.strip_prefix(&field)) {
-        problem.detail = Some(format!("{name}{rest}"));
+    if let Some(rest) = problem.detail.strip_prefix(&field) {
+        problem.detail = format!("{name}{rest}");
     }
     problem.field = Some(name);
 }
@@ -66,16 +84,14 @@ fn option_for(field: &str, command: &Command, matches: &ArgMatches) -> Option<St
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     /// Returns the message for a 422 response about `field` to the command `line`.
     fn message(line: &str, field: &str) -> String {
-        let problem = Problem::from_json(&json!({"field": field, "detail": format!("{field} is invalid")}), 422);
+        let problem = Problem::field(field, format!("{field} is invalid"));
         let mut root = crate::cli::command();
         let matches = root.try_get_matches_from_mut(line.split(' ')).unwrap();
-        name_options(ApiError::Problem(problem).into(), &root, &matches).to_string()
+        name_options(Error::Rejected(problem).into(), &root, &matches).to_string()
     }
 
     #[test]
@@ -97,6 +113,13 @@ mod tests {
         let line = "vatra alert publish --file alert.json --title T";
         assert_eq!(message(line, "countries[0]"), "countries[0] is invalid (HTTP 422)");
         assert_eq!(message(line, "title"), "--title is invalid (HTTP 422)");
+    }
+
+    #[test]
+    fn rejection_shows_detail_status_and_remedy() {
+        let error = Error::Rejected(Problem::field("title", "title is too long").with_remedy("shorten it"));
+        assert_eq!(error.to_string(), "title is too long (HTTP 422)");
+        assert_eq!(for_error(&error).as_deref(), Some("shorten it"));
     }
 
     #[test]

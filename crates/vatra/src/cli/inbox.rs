@@ -1,8 +1,12 @@
 //! `vatra inbox`: review of submissions received over TAXII.
 
+use std::io;
+
+use anyhow::bail;
 use clap::{Args, Subcommand};
-use serde_json::{Value, json};
-use ureq::http::Method;
+use serde_json::json;
+use vatra_api_types::routes::{ListSubmissions, ReadSubmission, RejectSubmission, ReleaseSubmission};
+use vatra_api_types::{Drafts, RejectBody, ReleaseBody, Submission, SubmissionId, SubmissionTarget};
 use vatra_model::schema::enums::Tlp;
 
 use super::api::Api;
@@ -10,18 +14,17 @@ use super::audience::To;
 use super::exit::Exit;
 use super::fields::enum_parser;
 use super::print::{self, Printer};
-use super::status::{flat, list, text};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum InboxCommand {
     /// List pending submissions and those of the last week.
     List,
     /// Show the alerts that releasing a submission would publish, and the existing alerts that it would change.
-    Show(SubmissionId),
+    Show(IdArgs),
     /// Publish a submission's drafts as this member's alerts.
     Release {
         #[command(flatten)]
-        which: SubmissionId,
+        which: IdArgs,
         #[command(flatten)]
         to: To,
         /// TLP label for drafts that have none.
@@ -31,7 +34,7 @@ pub(crate) enum InboxCommand {
     /// Reject a submission.
     Reject {
         #[command(flatten)]
-        which: SubmissionId,
+        which: IdArgs,
         /// Reason, which is returned to the submitting tool.
         #[arg(long)]
         reason: String,
@@ -39,62 +42,75 @@ pub(crate) enum InboxCommand {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct SubmissionId {
+pub(crate) struct IdArgs {
     /// Submission ID, or a unique prefix of it.
     id: String,
 }
 
 pub(crate) fn run(command: InboxCommand, api: &Api, out: &mut Printer) -> anyhow::Result<Exit> {
-    let inbox = api.get("/api/v1/inbox")?;
-    let items = list(&inbox, "items");
-    let path = |SubmissionId { id }| match &Vec::from_iter(
-        items.iter().map(|item| text(item, "id")).filter(|candidate| candidate.starts_with(&id)),
-    )[..]
-    {
-        [full_id] => Ok(format!("/api/v1/inbox/{full_id}")),
-        matches => Err(anyhow::anyhow!(
-            "{} submissions match ID {id:?}, expected exactly one; see `vatra inbox list`",
-            matches.len()
-        )),
-    };
-    let post = |path: String, body| api.send(Method::POST, &path, Some(&body), &[]).map(|response| response.body);
-    let response = match command {
-        InboxCommand::List => json!(items),
-        InboxCommand::Show(which) => api.get(&path(which)?)?,
+    let items = api.call(ListSubmissions {})?.items;
+    match command {
+        InboxCommand::List if out.is_json() => out.json(&items)?,
+        InboxCommand::List if items.is_empty() => out.line("the inbox is empty")?,
+        InboxCommand::List => {
+            out.table(&["id", "at", "by", "state", "tlp", "drafts", "title"], items.iter().map(row).collect())?;
+        }
+        InboxCommand::Show(which) => show(&api.call(ReadSubmission { submission: which.find(&items)? })?, out)?,
         InboxCommand::Release { which, to, unlabelled_tlp } => {
-            post(path(which)? + "/release", json!({"audience": to.audience, "unlabelled_tlp": unlabelled_tlp}))?
+            let body = ReleaseBody { audience: to.audience, unlabelled_tlp };
+            print_decision(&api.call(ReleaseSubmission { submission: which.find(&items)?, body })?, out)?;
         }
-        InboxCommand::Reject { which, reason } => post(path(which)? + "/reject", json!({"reason": reason}))?,
-    };
-    match &response {
-        _ if out.is_json() => out.json(&response)?,
-        Value::Array(items) if items.is_empty() => out.line("the inbox is empty")?,
-        Value::Array(items) => {
-            let columns = [("id", 8), ("at", 16), ("by", 16), ("state", 8), ("tlp", 12), ("drafts", 4), ("title", 80)];
-            let row = |item| columns.map(|(field, chars)| format!("{:.chars$}", text(item, field))).to_vec();
-            out.table(&columns.map(|(field, _)| field), items.iter().map(row).collect())?;
+        InboxCommand::Reject { which, reason } => {
+            let body = RejectBody { reason };
+            print_decision(&api.call(RejectSubmission { submission: which.find(&items)?, body })?, out)?;
         }
-        _ if response.get("decision").is_some() => {
-            out.line(&print::sanitize(&text(&response, "decision")))?;
-            list(&response, "alerts").iter().try_for_each(|alert| out.line(&flat(alert)))?;
-            for (alert, fields) in response.get("kept").and_then(Value::as_object).into_iter().flatten() {
-                print::warning(&format!("alert {alert} kept its current {}", flat(fields)));
-            }
-        }
-        _ => show(&response, out)?,
     }
     Ok(Exit::Success)
 }
 
-fn show(submission: &Value, out: &mut Printer) -> anyhow::Result<()> {
-    for target in list(submission, "changes") {
-        describe_target(target).iter().try_for_each(|line| out.line(&print::sanitize(line)))?;
+impl IdArgs {
+    /// Returns the full ID of the only submission that matches.
+    fn find(&self, items: &[Submission]) -> anyhow::Result<SubmissionId> {
+        let id = &self.id;
+        match &Vec::from_iter(items.iter().filter(|item| item.id.starts_with(id)))[..] {
+            [item] => Ok(SubmissionId(item.id.clone())),
+            found => bail!("{} submissions match ID {id:?}, expected exactly one; see `vatra inbox list`", found.len()),
+        }
     }
-    let rest = json!({"cancels": submission["withdrawn"], "not mapped": submission["left_out"]});
-    for fields in list(submission, "drafts").iter().chain([&rest]).filter_map(Value::as_object) {
-        let present =
-            fields.iter().filter(|(_, value)| ![json!(null), json!([]), json!({}), json!(false)].contains(value));
-        let rows = Vec::from_iter(present.map(|(field, value)| vec![field.clone(), flat(value)]));
+}
+
+fn row(item: &Submission) -> Vec<String> {
+    vec![
+        format!("{:.8}", item.id),
+        format!("{:.16}", item.at.to_string()),
+        format!("{:.16}", item.by),
+        print::flat(&item.state),
+        item.tlp.to_string(),
+        item.drafts.to_string(),
+        format!("{:.80}", item.title),
+    ]
+}
+
+fn print_decision(submission: &Submission, out: &mut Printer) -> io::Result<()> {
+    if out.is_json() {
+        return out.json(submission);
+    }
+    out.line(&print::sanitize(submission.decision.as_deref().unwrap_or("-")))?;
+    submission.alerts.iter().try_for_each(|alert| out.line(&alert.to_string()))?;
+    for (alert, fields) in &submission.kept {
+        print::warning(&format!("alert {alert} kept its current {}", fields.join(", ")));
+    }
+    Ok(())
+}
+
+fn show(drafts: &Drafts, out: &mut Printer) -> io::Result<()> {
+    if out.is_json() {
+        return out.json(drafts);
+    }
+    drafts.changes.iter().flat_map(describe_target).try_for_each(|line| out.line(&print::sanitize(&line)))?;
+    let rest = json!({"cancels": drafts.withdrawn, "not mapped": drafts.left_out});
+    for draft in drafts.drafts.iter().chain([&rest]) {
+        let rows = Vec::from_iter(print::fields(draft, ", ").into_iter().map(|(field, value)| vec![field, value]));
         if !rows.is_empty() {
             out.table(&["field", "value"], rows)?;
         }
@@ -103,17 +119,17 @@ fn show(submission: &Value, out: &mut Printer) -> anyhow::Result<()> {
 }
 
 /// Describes how a release would affect an existing alert.
-fn describe_target(target: &Value) -> Vec<String> {
-    let [action, id, status, tlp, title] = ["action", "id", "status", "tlp", "title"].map(|field| text(target, field));
-    let audience = if target["audience"].is_null() { "all members".to_owned() } else { text(target, "audience") };
+fn describe_target(target: &SubmissionTarget) -> Vec<String> {
+    let SubmissionTarget { action, id, status, tlp, title, .. } = target;
+    let audience = target.audience.as_ref().map_or_else(|| "all members".to_owned(), ToString::to_string);
     let mut lines = vec![format!("would {action} existing alert {id} ({status}, tlp {tlp}, for {audience}): {title}")];
-    match Tlp::find(&text(target, "draft_tlp")) {
-        Some(draft) if Some(draft) < Tlp::find(&tlp) => {
-            lines.push(format!("  the draft has tlp {draft}, but the alert would stay {tlp}"));
+    match target.draft_tlp {
+        Some(draft) if draft < *tlp => {
+            lines.push(format!("  the draft has tlp {draft}, but the alert would stay {tlp}"))
         }
-        Some(draft) if Some(draft) > Tlp::find(&tlp) => lines.push(format!("  its label would be raised to {draft}")),
+        Some(draft) if draft > *tlp => lines.push(format!("  its label would be raised to {draft}")),
         _ => {}
     }
-    lines.extend(target["refusal"].as_str().map(|reason| format!("  cannot be released: {reason}")));
+    lines.extend(target.refusal.as_ref().map(|reason| format!("  cannot be released: {reason}")));
     lines
 }

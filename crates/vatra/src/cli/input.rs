@@ -9,8 +9,11 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use anyhow::Context;
 use serde::Serialize;
 use serde_json::{Map, Value};
+use vatra_api_types::patch_problem;
+use vatra_client::Error;
 use vatra_model::WallMs;
 use vatra_model::charter::Charter;
+use vatra_model::draft::DraftError;
 use vatra_node::privileges::as_owner;
 
 use super::exit::usage;
@@ -20,13 +23,27 @@ const RECORD_BYTES_MAX: u64 = 1024 * 1024;
 /// Maximum duration from now that a time argument accepts, in days.
 const DURATION_DAYS_MAX: u64 = 3660;
 
-/// Reads a JSON object from a file, or from standard input if `path` is `-`.
-pub(crate) fn read_object(path: &Path) -> anyhow::Result<Map<String, Value>> {
+/// Reads a JSON object from a file, or from standard input if `path` is `-`. Without a path, it is empty.
+pub(crate) fn read_object(path: Option<&Path>) -> anyhow::Result<Map<String, Value>> {
+    let Some(path) = path else { return Ok(Map::new()) };
     let bytes = read_bounded(path, RECORD_BYTES_MAX)?;
     match serde_json::from_slice(&bytes).with_context(|| format!("{}: invalid JSON", path.display()))? {
         Value::Object(object) => Ok(object),
         _ => anyhow::bail!("{}: expected a JSON object", path.display()),
     }
+}
+
+/// A validating parser, such as `AlertDraft::from_json`.
+type FromJson<T> = fn(&[u8]) -> Result<T, DraftError>;
+
+/// Converts the fields from a file and from options into a draft. An error is the one that the node would return.
+pub(crate) fn parse_draft<T>(fields: Map<String, Value>, from_json: FromJson<T>) -> Result<T, Error> {
+    from_json(Value::Object(fields).to_string().as_bytes()).map_err(|error| Error::Rejected(error.into()))
+}
+
+/// Like [`parse_draft`], for the patch of an alert or a contact.
+pub(crate) fn parse_patch<T>(fields: Map<String, Value>, from_json: FromJson<T>) -> Result<T, Error> {
+    from_json(Value::Object(fields).to_string().as_bytes()).map_err(|error| Error::Rejected(patch_problem(error)))
 }
 
 /// Reads a file, or standard input if `path` is `-`. Fails if the input exceeds `bytes_max` bytes.
@@ -165,6 +182,7 @@ pub(crate) fn patch(
 #[cfg(test)]
 mod tests {
     use serde_json::json;
+    use vatra_model::draft::{AlertPatch, ResponseDraft};
 
     use super::*;
 
@@ -197,6 +215,13 @@ mod tests {
             "references": {"add": [{"url": "https://x"}]},
         });
         assert_eq!(Value::Object(patch), expected);
+    }
+
+    #[test]
+    fn invalid_fields_get_the_status_that_the_node_returns() {
+        let fields = || json!({"audience": ["UA"]}).as_object().cloned().unwrap();
+        assert_eq!(parse_draft(fields(), ResponseDraft::from_json).unwrap_err().status(), Some(422));
+        assert_eq!(parse_patch(fields(), AlertPatch::from_json).unwrap_err().status(), Some(409));
     }
 
     #[test]

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use serde_json::{Value, json};
-use ureq::http::Method;
-use vatra_api::limits::CUT_SECONDS_MAX;
+use vatra_api_types::limits::CUT_SECONDS_MAX;
+use vatra_api_types::routes::{CutLinks, HealLinks};
+use vatra_api_types::{CutRequest, CutTarget};
 use vatra_model::MemberCode;
 
 use super::exit::{Exit, usage};
@@ -35,50 +35,56 @@ pub(crate) struct CutArgs {
 
 /// Runs a `vatra link` subcommand.
 pub(crate) fn run(command: LinkCommand, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
-    let (path, body, summary) = match &command {
+    match command {
         LinkCommand::Cut(args) => {
-            let summary = format!("cut links to {} for {}", args.members, humantime::format_duration(args.duration));
-            ("/api/v1/links/cut", Some(cut_body(args)?), summary)
+            let body = cut_body(&args)?;
+            let cut = target.connect()?.call(CutLinks { body })?;
+            if out.is_json() {
+                out.json(&cut)?;
+            } else {
+                out.line(&format!("cut links to {} for {}", args.members, humantime::format_duration(args.duration)))?;
+            }
         }
-        LinkCommand::Heal => ("/api/v1/links/heal", None, "healed".to_owned()),
-    };
-    let response = target.connect()?.send(Method::POST, path, body.as_ref(), &[])?;
-    if out.is_json() {
-        out.json(&response.body)?;
-    } else {
-        out.line(&summary)?;
+        LinkCommand::Heal => match target.connect()?.call(HealLinks {})? {
+            healed if out.is_json() => out.json(&healed)?,
+            _ => out.line("healed")?,
+        },
     }
     Ok(Exit::Success)
 }
 
-fn cut_body(args: &CutArgs) -> anyhow::Result<Value> {
+fn cut_body(args: &CutArgs) -> anyhow::Result<CutRequest> {
     let members = if args.members == "all" {
-        json!("all")
+        CutTarget::All
     } else {
         let codes: Result<Vec<MemberCode>, _> = args.members.split(',').map(|code| code.trim().parse()).collect();
-        json!(codes.map_err(|error| usage(error.to_string()))?)
+        CutTarget::Members(codes.map_err(|error| usage(error.to_string()))?)
     };
     let seconds = args.duration.as_secs();
     if !(1..=CUT_SECONDS_MAX).contains(&seconds) {
         let longest = humantime::format_duration(Duration::from_secs(CUT_SECONDS_MAX));
         return Err(usage(format!("invalid --for {seconds}s: duration must be between 1s and {longest}")));
     }
-    Ok(json!({"members": members, "seconds": seconds, "reason": args.reason}))
+    Ok(CutRequest { members, seconds, reason: args.reason.clone() })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn body(members: &str, seconds: u64) -> anyhow::Result<Value> {
+    fn body(members: &str, seconds: u64) -> anyhow::Result<CutRequest> {
         let duration = Duration::from_secs(seconds);
         cut_body(&CutArgs { members: members.into(), duration, reason: "drill".into() })
     }
 
     #[test]
     fn cut_body_validates_members_and_duration() {
-        assert_eq!(body("all", 30).unwrap(), json!({"members": "all", "seconds": 30, "reason": "drill"}));
-        assert_eq!(body("LT,PL", 5).unwrap()["members"], json!(["LT", "PL"]));
+        assert_eq!(
+            body("all", 30).unwrap(),
+            CutRequest { members: CutTarget::All, seconds: 30, reason: "drill".into() }
+        );
+        let members = ["LT", "PL"].map(|code| code.parse().unwrap()).to_vec();
+        assert_eq!(body("LT,PL", 5).unwrap().members, CutTarget::Members(members));
         assert!(body("lt", 5).is_err());
         assert!(body("LT,", 5).is_err());
         assert!(body("LT", 0).is_err() && body("LT", 86_400).is_ok());

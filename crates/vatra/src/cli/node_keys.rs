@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::Context;
 use clap::Args;
 use serde_json::json;
+use vatra_api_types::routes::ReadStatus;
 use vatra_model::MemberCode;
 use vatra_model::charter::{Charter, OwnRevocation, Revocation};
 use vatra_node::config::directory::replace_key;
@@ -136,8 +137,8 @@ fn check_caught_up(plan: &RevocationPlan, member: MemberCode, target: &Target) -
         "the queried node has no entries of this key, so none would remain valid; query another node, or use \
              --force"
     );
-    let status = target.connect()?.get("/api/v1/status")?;
-    let missing = status["behind"][member.as_str()]["entries"].as_u64().unwrap_or(0);
+    let status = target.connect()?.call(ReadStatus {})?.status;
+    let missing = status.behind.get(&member).map_or(0, |lag| lag.entries);
     anyhow::ensure!(
         missing == 0,
         "the queried node is missing {missing} entries of {member}, which would be retracted on all nodes; wait \

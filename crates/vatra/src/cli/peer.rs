@@ -4,6 +4,8 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
+use vatra_api_types::LinkState;
+use vatra_api_types::routes::ReadStatus;
 use vatra_model::NodeKey;
 use vatra_model::certificate::NodeCertificate;
 use vatra_node::config::directory::{PeerAddition, add_peer, read_certificate, remove_peer, set_peer};
@@ -90,7 +92,7 @@ pub(crate) fn run(command: PeerCommand, target: &Target, out: &mut Printer) -> a
             let certificate = as_owner(&certificate, || read_certificate(&certificate))?;
             let peer = certificate.certificate().clone();
             let summary = format!("is a peer at {address}");
-            add_peer(dir, PeerAddition { certificate, address, dial: !no_dial })?;
+            add_peer(dir, PeerAddition { certificate, address: Some(address), dial: !no_dial })?;
             (peer, summary)
         }
         PeerCommand::Set(SetArgs { peer, address, dial }) => {
@@ -98,10 +100,11 @@ pub(crate) fn run(command: PeerCommand, target: &Target, out: &mut Printer) -> a
                 return Err(usage("nothing to change; specify --address or --dial"));
             }
             let peer = peer.find(configured_peers(target)?)?;
-            let (address, dial) = (address.unwrap_or(peer.address), dial.unwrap_or(peer.dial));
+            let (address, dial) = (address.or(peer.address), dial.unwrap_or(peer.dial));
             let peer = peer.certificate.certificate().clone();
-            set_peer(dir, peer.key, &address, dial)?;
-            (peer, format!("is now {} at {address}", if dial { "dialled" } else { "an inbound-only peer" }))
+            set_peer(dir, peer.key, address.as_ref(), dial)?;
+            let at = address.map(|address| format!(" at {address}")).unwrap_or_default();
+            (peer, format!("is now {}{at}", if dial { "dialled" } else { "an inbound-only peer" }))
         }
         PeerCommand::Remove(peer) => {
             let peer = peer.find(configured_peers(target)?)?.certificate.certificate().clone();
@@ -125,23 +128,21 @@ fn configured_peers(target: &Target) -> anyhow::Result<Vec<PeerConfig>> {
 
 fn list(target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let peers = configured_peers(target)?;
-    let links = match target.connect().and_then(|api| Ok(api.get("/api/v1/status")?)) {
-        Ok(status) => Some(status["links"].clone()),
+    let links = match target.connect().and_then(|api| Ok(api.call(ReadStatus {})?)) {
+        Ok(response) => Some(response.status.links),
         Err(error) => {
             print::note(&format!("link state is unavailable: {error:#}"));
             None
         }
     };
-    let is_linked = |key: &NodeKey| {
-        let links = links.as_ref()?.as_array()?;
-        Some(links.iter().any(|link| link["node"] == json!(key) && link["state"] == "up"))
-    };
+    let is_linked =
+        |key: &NodeKey| Some(links.as_ref()?.iter().any(|link| link.node == *key && link.state == LinkState::Up));
     if out.is_json() {
         let row = |peer: &PeerConfig| {
             let PeerConfig { certificate, address, dial } = peer;
             let peer = certificate.certificate();
             json!({
-                "node": peer.node, "member": peer.member, "key": peer.key, "address": address.to_string(), "dial": dial,
+                "node": peer.node, "member": peer.member, "key": peer.key, "address": address.as_ref().map(ToString::to_string), "dial": dial,
                 "linked": is_linked(&peer.key),
             })
         };
@@ -153,7 +154,14 @@ fn list(target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
         let peer = certificate.certificate();
         let linked = is_linked(&peer.key).map_or_else(|| "-".to_owned(), yes_or_no);
         let (name, member) = (peer.node.clone(), peer.member.to_string());
-        vec![name, member, peer.key.short(), address.to_string(), yes_or_no(*dial), linked]
+        vec![
+            name,
+            member,
+            peer.key.short(),
+            address.as_ref().map_or("-".to_owned(), ToString::to_string),
+            yes_or_no(*dial),
+            linked,
+        ]
     };
     out.table(&["name", "member", "key", "address", "dial", "linked"], peers.iter().map(row).collect())?;
     Ok(Exit::Success)

@@ -3,11 +3,15 @@
 //! Much of the printed text comes from other members' nodes and is untrusted. Control characters and bidirectional
 //! overrides are escaped, because they could otherwise alter the terminal's contents.
 
+use std::collections::BTreeMap;
 use std::io::{self, IsTerminal, Write};
 
 use anstyle::{AnsiColor, Style};
 use comfy_table::{ColumnConstraint, ContentArrangement, Table, presets};
 use serde::Serialize;
+use serde_json::{Value, json};
+use vatra_api_types::IssueSeverity;
+use vatra_model::schema::enums::Severity;
 use vatra_node::privileges::without_aliases;
 
 /// Maximum table width in columns.
@@ -46,6 +50,11 @@ impl Printer {
     /// Prints a value as a pretty-printed JSON document.
     pub(crate) fn json(&mut self, value: &impl Serialize) -> io::Result<()> {
         writeln!(io::stdout().lock(), "{}", without_aliases(&serde_json::to_string_pretty(value)?))
+    }
+
+    /// Prints the result of a command: `value` with `--json`, and otherwise the sanitised `summary`.
+    pub(crate) fn json_or_line(&mut self, value: &impl Serialize, summary: &str) -> io::Result<()> {
+        if self.json { self.json(value) } else { self.line(&sanitize(summary)) }
     }
 
     /// Prints a value as one line of JSON and flushes the output.
@@ -122,11 +131,11 @@ pub(crate) fn stderr_is_terminal() -> bool {
     io::stderr().is_terminal()
 }
 
-/// Colours `text` according to the alert severity `name`.
-pub(crate) fn severity(name: &str, text: &str) -> String {
-    let style = match name {
-        "extreme" | "severe" => RED,
-        "moderate" => YELLOW,
+/// Colours `text` according to the severity of an alert.
+pub(crate) fn severity(severity: Severity, text: &str) -> String {
+    let style = match severity {
+        Severity::Extreme | Severity::Severe => RED,
+        Severity::Moderate => YELLOW,
         _ => Style::new(),
     };
     format!("{style}{text}{style:#}")
@@ -138,12 +147,12 @@ pub(crate) fn health(is_good: bool, text: &str) -> String {
     format!("{style}{text}{style:#}")
 }
 
-/// Colours `text` according to the issue severity `name`.
-pub(crate) fn issue_severity(name: &str, text: &str) -> String {
-    let style = match name {
-        "critical" => RED,
-        "warning" => YELLOW,
-        _ => Style::new(),
+/// Colours `text` according to the severity of an issue.
+pub(crate) fn issue_severity(severity: IssueSeverity, text: &str) -> String {
+    let style = match severity {
+        IssueSeverity::Critical => RED,
+        IssueSeverity::Warning => YELLOW,
+        IssueSeverity::Note => Style::new(),
     };
     format!("{style}{text}{style:#}")
 }
@@ -166,6 +175,30 @@ pub(crate) fn sanitize(text: &str) -> String {
         }
     }
     sanitized
+}
+
+/// Formats any value on one line: lists comma-separated, structs as `name value` pairs, and `None` as an empty string.
+pub(crate) fn flat(value: &impl Serialize) -> String {
+    flat_json(&json!(value), ", ")
+}
+
+/// Formats the fields of a struct or map that are not empty, with `separator` between the items of a list.
+pub(crate) fn fields(value: &impl Serialize, separator: &str) -> BTreeMap<String, String> {
+    let Value::Object(fields) = json!(value) else { return BTreeMap::new() };
+    let formatted = fields.into_iter().map(|(name, value)| (name, flat_json(&value, separator)));
+    formatted.filter(|(_, text)| !text.is_empty()).collect()
+}
+
+fn flat_json(value: &Value, separator: &str) -> String {
+    match value {
+        Value::Null => String::new(),
+        Value::String(text) => text.clone(),
+        Value::Bool(_) | Value::Number(_) => value.to_string(),
+        Value::Array(items) => Vec::from_iter(items.iter().map(flat)).join(separator),
+        Value::Object(_) => {
+            Vec::from_iter(fields(value, ", ").iter().map(|(name, text)| format!("{name} {text}"))).join(", ")
+        }
+    }
 }
 
 /// Wraps `text` at whitespace into lines of at most `width` characters. A longer word gets a line of its own.
@@ -215,6 +248,14 @@ mod tests {
         let id = "ab".repeat(16);
         let text = table(&["id", "title"], vec![vec![id.clone(), "word ".repeat(60)]]);
         assert!(text.contains(&id), "{text}");
+    }
+
+    #[test]
+    fn empty_fields_are_omitted() {
+        let response =
+            json!({"assessment": "affected", "note": null, "advisories": [], "impact": {}, "to": ["LT", "PL"]});
+        assert_eq!(flat(&response), "assessment affected, to LT, PL");
+        assert_eq!(fields(&response, "; ")["to"], "LT; PL");
     }
 
     #[test]

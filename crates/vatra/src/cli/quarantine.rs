@@ -1,12 +1,13 @@
 //! `vatra quarantine`: local quarantine of a member or a node.
 
 use clap::{Args, Subcommand};
-use serde_json::{Value, json};
-use ureq::http::Method;
+use vatra_api_types::routes::{ListQuarantine, QuarantineOrigin, ReleaseOrigin};
+use vatra_api_types::{QuarantineBody, QuarantinedOrigin};
 
 use super::api::Api;
 use super::exit::Exit;
-use super::print::{self, Printer};
+use super::print::Printer;
+use super::status::format_time;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum QuarantineCommand {
@@ -31,14 +32,11 @@ pub(crate) struct OriginArgs {
 
 /// Runs a `vatra quarantine` subcommand, and prints the origins that are then in quarantine.
 pub(crate) fn run(command: &QuarantineCommand, api: &Api, out: &mut Printer) -> anyhow::Result<Exit> {
-    let post = |path, OriginArgs { origin, reason }: &OriginArgs| {
-        api.send(Method::POST, path, Some(&json!({"origin": origin, "reason": reason})), &[])
-            .map(|response| response.body)
-    };
+    let body = |args: &OriginArgs| QuarantineBody { origin: args.origin.clone(), reason: args.reason.clone() };
     let origins = match command {
-        QuarantineCommand::Add(args) => post("/api/v1/quarantine/add", args)?,
-        QuarantineCommand::List => api.get("/api/v1/quarantine")?,
-        QuarantineCommand::Release(args) => post("/api/v1/quarantine/release", args)?,
+        QuarantineCommand::Add(args) => api.call(QuarantineOrigin { body: body(args) })?,
+        QuarantineCommand::List => api.call(ListQuarantine {})?,
+        QuarantineCommand::Release(args) => api.call(ReleaseOrigin { body: body(args) })?,
     };
     if out.is_json() {
         out.json(&origins)?;
@@ -47,12 +45,10 @@ pub(crate) fn run(command: &QuarantineCommand, api: &Api, out: &mut Printer) -> 
     if let QuarantineCommand::Release(args) = command {
         out.line(&format!("released {}; its withheld events are being delivered", args.origin))?;
     }
-    let row = |item: &Value| {
-        let text = |field: &str| print::sanitize(item[field].as_str().unwrap_or_default());
-        let since = format!("{:.16}", text("since")).replace('T', " ");
-        vec![text("origin"), since, text("by"), item["withheld"].to_string(), text("reason")]
+    let row = |QuarantinedOrigin { origin, since, by, withheld, reason }| {
+        vec![origin, format!("{:.16}", format_time(since)), by, withheld.to_string(), reason]
     };
-    let rows: Vec<_> = origins["items"].as_array().into_iter().flatten().map(row).collect();
+    let rows = Vec::from_iter(origins.items.into_iter().map(row));
     if rows.is_empty() {
         out.line("no member or node is in quarantine")?;
     } else {

@@ -1,25 +1,23 @@
 //! `vatra node reload`, and the automatic reload after other commands edit a node's files.
 
-use serde_json::Value;
-use ureq::http::Method;
+use vatra_api_types::ReloadResult;
+use vatra_api_types::routes::Reload;
+use vatra_client::Error;
 
-use super::api::ApiError;
 use super::exit::Exit;
 use super::print::{self, Printer};
 use super::target::Target;
 
-const ROUTE: &str = "/api/v1/reload";
-
 /// Asks the node to reload its configuration and prints the result.
 pub(super) fn run(target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
-    let response = target.connect()?.send(Method::POST, ROUTE, None, &[])?.body;
-    let exit = if list(&response, "needs_restart").is_empty() { Exit::Success } else { Exit::Partial };
+    let response = target.connect()?.call(Reload {})?;
+    let exit = if response.needs_restart.is_empty() { Exit::Success } else { Exit::Partial };
     if out.is_json() {
         out.json(&response)?;
         return Ok(exit);
     }
-    match list(&response, "changed") {
-        changed if changed.is_empty() => out.line("no changes to apply")?,
+    match &response.changed[..] {
+        [] => out.line("no changes to apply")?,
         changed => out.line(&format!("applied: {}", print::sanitize(&changed.join(", "))))?,
     }
     print_warnings(&response);
@@ -36,12 +34,12 @@ pub(super) fn apply(target: &Target) -> anyhow::Result<Exit> {
         Ok(api) => (api, None),
         Err(error) => (target.connect_without_token()?, Some(error)),
     };
-    match api.send(Method::POST, ROUTE, None, &[]) {
+    match api.call(Reload {}) {
         Ok(response) => {
-            print_warnings(&response.body);
+            print_warnings(&response);
             Ok(Exit::Success)
         }
-        Err(ApiError::Unreachable { .. }) => {
+        Err(Error::Unreachable { .. }) => {
             print::note("the node is not reachable; the change takes effect when it next starts");
             Ok(Exit::Success)
         }
@@ -57,16 +55,11 @@ pub(super) fn apply(target: &Target) -> anyhow::Result<Exit> {
     }
 }
 
-fn print_warnings(response: &Value) {
-    for key in list(response, "needs_restart") {
+fn print_warnings(response: &ReloadResult) {
+    for key in &response.needs_restart {
         print::warning(&format!("{key} requires a restart"));
     }
-    for warning in list(response, "warnings") {
+    for warning in &response.warnings {
         print::warning(warning);
     }
-}
-
-fn list<'a>(response: &'a Value, field: &str) -> Vec<&'a str> {
-    let items = response.get(field).and_then(Value::as_array).map_or(&[][..], Vec::as_slice);
-    items.iter().filter_map(Value::as_str).collect()
 }

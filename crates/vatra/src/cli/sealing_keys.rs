@@ -4,14 +4,13 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use serde_json::{Value, json};
+use serde_json::json;
 use vatra_node::config::keys::{Key, KeyKind};
 use vatra_node::config::{NodeConfig, sealing};
 use vatra_node::privileges::as_owner;
 
 use super::exit::Exit;
 use super::print::{self, Printer};
-use super::status::text;
 use super::target::Target;
 use super::{input, node_keys, reload};
 use crate::founding::install_charter;
@@ -100,15 +99,12 @@ pub(super) fn run(command: &KeyCommand, target: &Target, out: &mut Printer) -> a
         true => "replaced",
         false => "not in the charter here",
     };
-    let row = |key: &Key| json!({"key": hex::encode(key.public()), "state": state(key.public())});
-    let keys: Vec<Value> = sealing::node_keys(dir)?.iter().map(row).collect();
+    let keys = sealing::node_keys(dir)?;
+    let rows = keys.iter().map(|key| (hex::encode(key.public()), state(key.public())));
     if out.is_json() {
-        out.json(&keys)?;
+        out.json(&Vec::from_iter(rows.map(|(key, state)| json!({"key": key, "state": state}))))?;
     } else {
-        out.table(
-            &["sealing key", "state"],
-            keys.iter().map(|key| vec![text(key, "key"), text(key, "state")]).collect(),
-        )?;
+        out.table(&["sealing key", "state"], rows.map(|(key, state)| vec![key, state.to_owned()]).collect())?;
     }
     Ok(exit)
 }

@@ -3,8 +3,9 @@
 use std::path::PathBuf;
 
 use anyhow::Context;
+use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand};
-use serde_json::json;
+use vatra_api_types::{SinkConfig, SinkKind};
 use vatra_model::schema::enums::Tlp;
 
 use super::api::Api;
@@ -28,8 +29,8 @@ pub(crate) enum SinkCommand {
 #[derive(Debug, Args)]
 pub(crate) struct AddArgs {
     /// Delivery protocol.
-    #[arg(value_parser = ["webhook", "syslog", "nats", "email"])]
-    kind: String,
+    #[arg(value_parser = kind_parser())]
+    kind: SinkKind,
     #[command(flatten)]
     new: NewSubscription,
     /// URL of the receiver. Schemes: https or http (webhook); tls (syslog); tls or nats (NATS); smtps, starttls or smtp
@@ -73,9 +74,14 @@ pub(crate) struct AddArgs {
     audit: bool,
 }
 
+fn kind_parser() -> impl TypedValueParser<Value = SinkKind> {
+    let names = [SinkKind::Webhook, SinkKind::Syslog, SinkKind::Nats, SinkKind::Email].map(SinkKind::as_str);
+    PossibleValuesParser::new(names).try_map(|name| serde_json::from_value::<SinkKind>(name.into()))
+}
+
 pub(crate) fn run(command: SinkCommand, api: &Api, out: &mut Printer) -> anyhow::Result<Exit> {
     let args = match command {
-        SinkCommand::Add(args) => args,
+        SinkCommand::Add(args) => *args,
         SinkCommand::Manage(command) => return subscription::manage(command, api, out),
     };
     let read = |path: &PathBuf| -> anyhow::Result<String> {
@@ -83,12 +89,20 @@ pub(crate) fn run(command: SinkCommand, api: &Api, out: &mut Printer) -> anyhow:
             .with_context(|| format!("{} is not valid UTF-8", path.display()))?;
         Ok(text.trim().to_owned())
     };
-    let secrets = args.secret_file.iter().map(read).collect::<anyhow::Result<Vec<_>>>()?;
-    let [ca, certificate] = [&args.receiver_ca, &args.client_cert].map(|path| path.as_ref().map(read).transpose());
-    let sink = json!({
-        "kind": args.kind, "url": args.url, "tlp": args.tlp, "whole": args.whole, "secrets": secrets, "ca": ca?,
-        "certificate": certificate?, "allow_private": args.allow_private, "binary": args.binary,
-        "subject": args.subject, "from": args.from, "to": args.to, "audit": args.audit,
-    });
-    subscription::add(&args.new, "sink", sink, api, out)
+    let sink = SinkConfig {
+        kind: args.kind,
+        url: args.url,
+        tlp: args.tlp,
+        secrets: args.secret_file.iter().map(read).collect::<anyhow::Result<_>>()?,
+        allow_private: args.allow_private,
+        whole: args.whole,
+        binary: args.binary,
+        ca: args.receiver_ca.as_ref().map(read).transpose()?,
+        certificate: args.client_cert.as_ref().map(read).transpose()?,
+        subject: args.subject,
+        from: args.from,
+        to: args.to,
+        audit: args.audit,
+    };
+    subscription::add(args.new, None, Some(sink), api, out)
 }

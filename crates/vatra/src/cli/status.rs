@@ -1,134 +1,119 @@
-//! `vatra status` and `vatra digest`, and helpers that format fields of API responses.
+//! `vatra status` and `vatra digest`.
 
-use serde_json::Value;
+use serde_json::json;
+use vatra_api_types::routes::{ListAudiences, ReadStatus};
+use vatra_api_types::{
+    CutStatus, Issue, LinkState, LinkStatus, MemberStatus, Reachability, ReplicationLag, RunState, SiteMember, Status,
+    StoreStatus,
+};
+use vatra_model::{MemberCode, WallMs};
 
 use super::exit::Exit;
 use super::print::{self, Printer, health, wrap};
 use super::target::Target;
 
+/// Width of an issue's text in columns, excluding the list marker.
+const ISSUE_WIDTH: usize = 96;
+
 /// Prints a node's status: overall health, then members, then node details and links.
 pub(crate) fn status(target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
-    let status = target.connect()?.get("/api/v1/status")?;
+    let response = target.connect()?.call(ReadStatus {})?;
     if out.is_json() {
-        out.json(&status)?;
+        out.json(&response)?;
         return Ok(Exit::Success);
     }
-    let issue_list = issues(&status);
-    out.line(&health(issue_list.is_empty(), &print::sanitize(&heading(&status, &issue_list))))?;
-    for issue in &issue_list {
-        for line in issue_lines(issue) {
-            out.line(&line)?;
-        }
+    let status = &response.status;
+    out.line(&health(status.issues.is_empty(), &print::sanitize(&heading(status))))?;
+    for line in status.issues.iter().flat_map(issue_lines) {
+        out.line(&line)?;
     }
-    for cut in list(&status, "cuts") {
+    for cut in &status.cuts {
         out.line(&print::sanitize(&describe_drill(cut)))?;
     }
-    let members = list(&status, "members");
-    if !members.is_empty() {
+    if !status.members.is_empty() {
         out.line("")?;
         let columns = ["member", "state", "since", "behind", "caught up", "forks", "quarantined"];
-        out.table(&columns, members.iter().map(member_row).collect())?;
+        out.table(&columns, status.members.iter().map(member_row).collect())?;
     }
     out.line("")?;
-    for (name, value) in details(&status) {
+    for (name, value) in details(status) {
         out.line(&format!("{} {}", print::bold(&format!("{name:<13}")), print::sanitize(&value)))?;
     }
-    let links = list(&status, "links");
+    let links = &status.links;
     out.line("")?;
     if links.is_empty() {
         out.line("no links")?;
     } else {
-        let up = links.iter().filter(|link| text(link, "state") == "up").count();
-        let heading = format!("{up} of {} links up", links.len());
-        out.line(&health(up == links.len(), &heading))?;
+        let up = links.iter().filter(|link| link.state == LinkState::Up).count();
+        out.line(&health(up == links.len(), &format!("{up} of {} links up", links.len())))?;
         out.table(&["node", "member", "state", "transport", "since", "rtt"], links.iter().map(link_row).collect())?;
     }
     Ok(Exit::Success)
 }
 
-fn heading(status: &Value, issues: &[String]) -> String {
-    let node_name = format!("{} of {}", text(status, "name"), text(status, "member"));
-    let others = || list(status, "members").iter().filter(|member| text(member, "reachability") != "own");
-    let reachable = others().filter(|member| text(member, "reachability") != "unreachable").count();
-    if !issues.is_empty() {
-        format!("UNHEALTHY  {node_name}: {}; run `vatra doctor` for remedies", pluralize(issues.len(), "issue"))
-    } else if text(status, "state") == "starting" {
+fn heading(status: &Status) -> String {
+    let node_name = format!("{} of {}", status.name, status.member);
+    let others = || status.members.iter().filter(|member| member.reachability != Reachability::Own);
+    let reachable = others().filter(|member| member.reachability != Reachability::Unreachable).count();
+    if !status.issues.is_empty() {
+        let issues = pluralize(status.issues.len() as u64, "issue");
+        format!("UNHEALTHY  {node_name}: {issues}; run `vatra doctor` for remedies")
+    } else if status.state == RunState::Starting {
         format!("STARTING  {node_name}: not yet linked to any of {} other members", others().count())
     } else {
         format!("HEALTHY  {node_name}: {reachable} of {} other members reachable, no problems found", others().count())
     }
 }
 
-/// Returns one message for each issue that the node reports. The node applies the same checks as `vatra doctor`.
-fn issues(status: &Value) -> Vec<String> {
-    if status.get("healthy").is_none() {
-        return vec!["this node version does not report its health".to_owned()];
-    }
-    let issue = |issue: &Value| match since(issue) {
-        Some(since) => format!("{} (since {since})", text(issue, "message")),
-        None => text(issue, "message"),
-    };
-    list(status, "issues").iter().map(issue).collect()
-}
-
 /// Formats an issue as a list item, wrapped to the width of the tables.
-fn issue_lines(issue: &str) -> Vec<String> {
-    let lines = wrap(&print::sanitize(issue), ISSUE_WIDTH).into_iter().enumerate();
+fn issue_lines(issue: &Issue) -> Vec<String> {
+    let text = print::sanitize(&with_since(&issue.message, issue.since));
+    let lines = wrap(&text, ISSUE_WIDTH).into_iter().enumerate();
     lines.map(|(number, line)| format!("{}{line}", if number == 0 { "  - " } else { "    " })).collect()
 }
 
-/// Width of an issue's text in columns, excluding the list marker.
-const ISSUE_WIDTH: usize = 96;
-
-fn member_row(member: &Value) -> Vec<String> {
-    let reachability = text(member, "reachability");
-    let state = match member.get("reason").and_then(Value::as_str) {
-        Some(reason) if reachability != "linked" => format!("{reachability} ({})", print::truncate(reason, 30)),
-        _ => reachability,
-    };
-    let behind = &member["behind"];
-    let lag = match number(behind, "entries") {
-        None | Some(0) => "-".to_owned(),
-        Some(_) => format!("{}, {}", behind_entries(behind), duration(number(behind, "seconds"))),
-    };
-    let eta = number(behind, "eta_seconds").map_or_else(|| "-".to_owned(), |eta| format!("in {}", duration(Some(eta))));
-    let forks = match (number(member, "forks"), number(member, "strays")) {
-        (None | Some(0), _) => "-".to_owned(),
-        (Some(forks), Some(strays)) => format!("{forks} ({})", pluralize(strays, "stray")),
-        (Some(forks), None) => forks.to_string(),
-    };
-    let quarantined = number(member, "quarantined").filter(|changes| *changes > 0);
-    let quarantined = quarantined.map_or_else(|| "-".to_owned(), |changes| changes.to_string());
-    vec![text(member, "member"), state, since(member).unwrap_or_else(|| "-".to_owned()), lag, eta, forks, quarantined]
+/// Returns `message`, followed by the time at which the problem began if that is known.
+pub(super) fn with_since(message: &str, since: Option<WallMs>) -> String {
+    since.map_or_else(|| message.to_owned(), |since| format!("{message} (since {})", format_time(since)))
 }
 
-fn behind_entries(behind: &Value) -> String {
-    let entries = number(behind, "entries").unwrap_or(0);
-    if entries == 1 { "1 entry".to_owned() } else { format!("{entries} entries") }
+fn member_row(member: &MemberStatus) -> Vec<String> {
+    let MemberStatus { reachability, forks, strays, quarantined, .. } = *member;
+    let ReplicationLag { entries, seconds, eta_seconds } = member.behind;
+    let state = match &member.reason {
+        Some(reason) if reachability != Reachability::Linked => {
+            format!("{} ({})", reachability.as_str(), print::truncate(reason, 30))
+        }
+        _ => reachability.as_str().to_owned(),
+    };
+    let noun = if entries == 1 { "entry" } else { "entries" };
+    vec![
+        member.member.to_string(),
+        state,
+        or_dash(member.since.map(format_time)),
+        or_dash((entries > 0).then(|| format!("{entries} {noun}, {}", duration(seconds)))),
+        or_dash(eta_seconds.map(|eta| format!("in {}", duration(eta)))),
+        or_dash((forks > 0).then(|| format!("{forks} ({})", pluralize(strays, "stray")))),
+        or_dash((quarantined > 0).then_some(quarantined)),
+    ]
 }
 
-fn pluralize(count: impl TryInto<u64>, noun: &str) -> String {
-    let count = count.try_into().unwrap_or(u64::MAX);
+fn pluralize(count: u64, noun: &str) -> String {
     if count == 1 { format!("1 {noun}") } else { format!("{count} {noun}s") }
 }
 
-fn number(value: &Value, field: &str) -> Option<u64> {
-    value.get(field).and_then(Value::as_u64)
+/// Formats an optional table cell.
+pub(crate) fn or_dash(value: Option<impl ToString>) -> String {
+    value.map_or_else(|| "-".to_owned(), |value| value.to_string())
 }
 
-fn since(value: &Value) -> Option<String> {
-    value.get("since").and_then(Value::as_str).map(format_time)
-}
-
-/// Formats an RFC 3339 UTC timestamp to the second, such as `2026-11-24 02:30:05`.
-pub(crate) fn format_time(time: &str) -> String {
-    let to_second: String = time.chars().take("2026-11-24T02:30:05".len()).collect();
-    print::sanitize(&to_second.replace('T', " "))
+/// Formats a time in UTC to the second, such as `2026-11-24 02:30:05`.
+pub(crate) fn format_time(time: WallMs) -> String {
+    format!("{:.19}", time.to_string().replace('T', " "))
 }
 
 /// Formats a number of seconds with at most two units, such as `45 s`, `3 min 5 s`, `2 h 7 min` or `3 d 4 h`.
-pub(crate) fn duration(seconds: Option<u64>) -> String {
-    let Some(seconds) = seconds else { return "-".to_owned() };
+fn duration(seconds: u64) -> String {
     match seconds {
         0..60 => format!("{seconds} s"),
         60..3_600 => format!("{} min {} s", seconds / 60, seconds % 60),
@@ -140,203 +125,165 @@ pub(crate) fn duration(seconds: Option<u64>) -> String {
 /// Prints the node's digest, followed by one line per audience, in a format that scripts can compare.
 pub(crate) fn digest(target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let api = target.connect()?;
-    let status = api.get("/api/v1/status")?;
-    let digest = status.get("digest").and_then(Value::as_str).map(str::to_owned);
-    let digest = digest.ok_or_else(|| api.unexpected("status has no digest".to_owned()))?;
-    let audiences = super::audience::fetch(&api)?;
+    let Status { digest, alerts, contacts, node, .. } = api.call(ReadStatus {})?.status;
+    let audiences = api.call(ListAudiences {})?.items;
     if out.is_json() {
-        let counts = |name: &str| status.get(name).cloned().unwrap_or(Value::Null);
-        out.json(&serde_json::json!({
-            "digest": digest, "alerts": counts("alerts"), "contacts": counts("contacts"), "node": counts("node"),
-            "audiences": audiences,
-        }))?;
+        out.json(
+            &json!({"digest": digest, "alerts": alerts, "contacts": contacts, "node": node, "audiences": audiences}),
+        )?;
     } else {
-        out.line(&print::sanitize(&digest))?;
+        out.line(&digest.to_string())?;
         for audience in &audiences {
-            out.line(&print::sanitize(&format!("{}  {}", text(audience, "digest"), text(audience, "audience"))))?;
+            out.line(&format!("{}  {}", audience.digest, audience.audience))?;
         }
     }
     Ok(Exit::Success)
 }
 
-/// Returns the node's details as name-value pairs in a fixed order, omitting those that the node does not report.
-fn details(status: &Value) -> Vec<(&'static str, String)> {
-    let names = [
-        "name",
-        "node",
-        "member",
-        "site",
-        "incarnation",
-        "version",
-        "started_at",
-        "charter_epoch",
-        "charter_hash",
-        "position",
-        "alerts",
-        "contacts",
-        "digest",
+/// Returns the node's details as name-value pairs.
+fn details(status: &Status) -> Vec<(&'static str, String)> {
+    let StoreStatus { state, engine, format, reason, damaged } = &status.store;
+    let reason = reason.as_ref().map(|reason| format!("reason {reason}, ")).unwrap_or_default();
+    let mut details = vec![
+        ("name", status.name.clone()),
+        ("node", status.node.to_string()),
+        ("member", status.member.to_string()),
+        ("site", status.site.clone()),
+        ("incarnation", format!("{:016x}", status.incarnation.0)),
+        ("version", status.version.clone()),
+        ("started_at", status.started_at.to_string()),
+        ("charter_epoch", status.charter_epoch.to_string()),
+        ("charter_hash", status.charter_hash.clone()),
+        ("position", status.position.0.to_string()),
+        ("alerts", status.alerts.to_string()),
+        ("contacts", status.contacts.to_string()),
+        ("digest", status.digest.to_string()),
+        ("store", format!("damaged {damaged}, engine {engine}, format {format}, {reason}state {}", state.as_str())),
     ];
-    let mut details: Vec<(&'static str, String)> = names
-        .into_iter()
-        .filter(|name| status.get(*name).is_some_and(|value| !value.is_null()))
-        .map(|name| (name, text(status, name)))
-        .collect();
-    if let Some(store) = status.get("store").filter(|value| !value.is_null()) {
-        details.push(("store", flat(store)));
-    }
-    if let nodes @ [_, _, ..] = list(&status["site_group"], "members") {
-        let role = |node: &Value| match (node["leads"] == true, node["votes"] == true) {
-            (true, _) => "leader",
-            (false, true) => "voter",
-            (false, false) => "learner",
+    if let nodes @ [_, _, ..] = &status.site_group.members[..] {
+        let describe = |node: &SiteMember| match (node.leads, node.votes) {
+            (true, _) => format!("{} leader", node.name),
+            (false, true) => format!("{} voter", node.name),
+            (false, false) => format!("{} learner", node.name),
         };
-        let nodes: Vec<String> = nodes.iter().map(|node| format!("{} {}", text(node, "name"), role(node))).collect();
-        details.push(("site_group", nodes.join(", ")));
+        details.push(("site_group", Vec::from_iter(nodes.iter().map(describe)).join(", ")));
     }
     details
 }
 
 /// Describes an active link cut. An empty member list means all members.
-fn describe_drill(cut: &Value) -> String {
-    let members = match list(cut, "members") {
+fn describe_drill(CutStatus { members, until, reason, by, .. }: &CutStatus) -> String {
+    let members = match &members[..] {
         [] => "all members".to_owned(),
-        members => members.iter().map(flat).collect::<Vec<_>>().join(", "),
+        members => Vec::from_iter(members.iter().map(MemberCode::as_str)).join(", "),
     };
-    let (until, reason, by) = (text(cut, "until"), text(cut, "reason"), text(cut, "by"));
     format!("drill: cut from {members} until {until}: {reason} (by {by})")
 }
 
-fn link_row(link: &Value) -> Vec<String> {
-    let state = match link.get("reason").and_then(Value::as_str) {
-        Some(reason) => format!("{} ({})", text(link, "state"), print::truncate(reason, 40)),
-        None => text(link, "state"),
+fn link_row(link: &LinkStatus) -> Vec<String> {
+    let node = link.name.clone().unwrap_or_else(|| print::truncate(&link.node.to_string(), 16));
+    let state = match &link.reason {
+        Some(reason) => format!("{} ({})", link.state.as_str(), print::truncate(reason, 40)),
+        None => link.state.as_str().to_owned(),
     };
-    let rtt = match link.get("rtt_ms").and_then(Value::as_f64) {
-        Some(rtt) => format!("{rtt:.1} ms"),
-        None => "-".to_owned(),
-    };
-    let node = match link.get("name").and_then(Value::as_str) {
-        Some(name) => name.to_owned(),
-        None => print::truncate(&text(link, "node"), 16),
-    };
-    let transport = match link["transport"].as_str() {
-        Some(transport) if link["proxied"] == true => format!("{transport} via proxy"),
-        transport => transport.unwrap_or("-").to_owned(),
-    };
-    vec![node, text(link, "member"), state, transport, text(link, "since"), rtt]
-}
-
-/// Returns the items of an array field, or an empty slice if the field is absent.
-pub(crate) fn list<'a>(value: &'a Value, field: &str) -> &'a [Value] {
-    value.get(field).and_then(Value::as_array).map_or(&[], Vec::as_slice)
-}
-
-/// Formats a field with `flat`. An absent or null field becomes `-`.
-pub(crate) fn text(value: &Value, field: &str) -> String {
-    match value.get(field) {
-        None | Some(Value::Null) => "-".to_owned(),
-        Some(value) => flat(value),
-    }
-}
-
-/// Returns `expired` if the record has expired, and its stored status otherwise.
-pub(crate) fn effective_status(record: &Value) -> String {
-    if record.get("expired") == Some(&Value::Bool(true)) { "expired".to_owned() } else { text(record, "status") }
-}
-
-/// Formats a JSON value on one line: strings unquoted, arrays comma-separated, and objects as `name value` pairs.
-pub(crate) fn flat(value: &Value) -> String {
-    match value {
-        Value::Null => "-".to_owned(),
-        Value::String(text) => text.clone(),
-        Value::Array(items) => items.iter().map(flat).collect::<Vec<_>>().join(", "),
-        Value::Object(fields) => {
-            fields.iter().map(|(name, value)| format!("{name} {}", flat(value))).collect::<Vec<_>>().join(", ")
-        }
-        other => other.to_string(),
-    }
+    let route = if link.proxied { " via proxy" } else { "" };
+    let transport = or_dash(link.transport.map(|transport| format!("{}{route}", transport.as_str())));
+    let rtt = or_dash(link.rtt_ms.map(|rtt| format!("{rtt:.1} ms")));
+    vec![node, link.member.to_string(), state, transport, or_dash(link.since), rtt]
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use vatra_api_types::IssueSeverity;
 
     use super::*;
 
+    const TIME: &str = "2026-11-24T02:30:05.123Z";
+
+    /// Returns the status of a healthy node of UA, whose link to LT is up.
+    fn example() -> Status {
+        let (key, hash) = ("ab".repeat(32), "00".repeat(32));
+        let member = |code: &str, reachability: &str| {
+            json!({
+                "member": code, "reachability": reachability, "since": TIME, "behind": {"entries": 0, "seconds": 0},
+                "forks": 0, "strays": 0, "quarantined": 0, "nodes": [],
+            })
+        };
+        let link = json!({
+            "node": key, "member": "LT", "state": "up", "since": TIME, "rtt_ms": 1.25, "proxied": false, "bytes_in": 0,
+            "bytes_out": 0,
+        });
+        let status = json!({
+            "node": key, "name": "kyiv-1", "member": "UA", "site": "kyiv", "site_group": {"has_quorum": true, "members": []},
+            "incarnation": "00000000000000ff", "version": "1", "started_at": TIME, "digest": hash, "alerts": 3,
+            "contacts": 0, "position": 7, "links": [link], "behind": {}, "members": [member("UA", "own"), member("LT", "linked")],
+            "incarnations": [], "forks": [], "quarantined": 0, "quarantine": [], "charter_epoch": 1, "charter_hash": hash,
+            "store": {"state": "ok", "engine": "journal", "format": 1, "damaged": 0}, "cuts": [], "state": "running",
+            "healthy": true, "issues": [], "frontier": {"logs": 0, "entries": 0, "hash": hash},
+        });
+        serde_json::from_value(status).unwrap()
+    }
+
+    fn issue(message: &str, since: Option<WallMs>) -> Issue {
+        Issue { severity: IssueSeverity::Warning, code: "link-down".into(), message: message.to_owned(), since }
+    }
+
     #[test]
-    fn partial_status_is_formatted() {
-        let status = json!({"node": "kyiv-1", "member": "UA", "alerts": 3, "digest": "00ff", "store": {"state": "ok"}});
-        let facts = details(&status);
-        assert_eq!(facts.first(), Some(&("node", "kyiv-1".to_owned())));
-        assert_eq!(facts.last(), Some(&("store", "state ok".to_owned())));
-        let link = json!({"node": "ab".repeat(32), "member": "LT", "state": "up", "since": "s", "rtt_ms": 1.25});
-        assert_eq!(link_row(&link), ["abababababababa…", "LT", "up", "-", "s", "1.2 ms"]);
+    fn details_and_links_are_formatted() {
+        let status = example();
+        let details = details(&status);
+        assert_eq!(details.first(), Some(&("name", "kyiv-1".to_owned())));
+        assert_eq!(details.last(), Some(&("store", "damaged 0, engine journal, format 1, state ok".to_owned())));
+        assert_eq!(link_row(&status.links[0]), ["abababababababa…", "LT", "up", "-", TIME, "1.2 ms"]);
     }
 
     #[test]
     fn drill_description_lists_members() {
-        let cut = json!({"members": [], "until": "u", "reason": "r", "by": "admin"});
-        assert_eq!(describe_drill(&cut), "drill: cut from all members until u: r (by admin)");
-        let cut = json!({"members": ["LT", "PL"], "until": "u", "reason": "r", "by": "admin"});
-        assert_eq!(describe_drill(&cut), "drill: cut from LT, PL until u: r (by admin)");
-    }
-
-    fn member(reachability: &str, extra: &Value) -> Value {
-        let mut member = json!({
-            "member": "LT", "reachability": reachability, "since": "2026-11-24T02:30:05.123Z",
-            "behind": {"entries": 0, "seconds": 0}, "forks": 0, "strays": 0, "quarantined": 0,
-        });
-        for (name, value) in extra.as_object().unwrap() {
-            member[name] = value.clone();
-        }
-        member
+        let until = WallMs::parse(TIME).unwrap();
+        let mut cut = CutStatus { members: Vec::new(), since: until, until, reason: "r".into(), by: "admin".into() };
+        assert_eq!(describe_drill(&cut), format!("drill: cut from all members until {TIME}: r (by admin)"));
+        cut.members = ["LT", "PL"].map(|code| code.parse().unwrap()).to_vec();
+        assert_eq!(describe_drill(&cut), format!("drill: cut from LT, PL until {TIME}: r (by admin)"));
     }
 
     #[test]
     fn member_row_shows_reachability_lag_and_forks() {
-        let row = |member: &Value| member_row(member).join(" | ");
-        assert_eq!(row(&member("linked", &json!({}))), "LT | linked | 2026-11-24 02:30:05 | - | - | - | -");
-        let worst = json!({
-            "reason": "silent for 3 s", "behind": {"entries": 1200, "seconds": 185, "eta_seconds": 7_500},
-            "forks": 1, "strays": 3, "quarantined": 2,
-        });
+        let row = |member: &MemberStatus| member_row(member).join(" | ");
+        let linked = example().members.remove(1);
+        assert_eq!(row(&linked), "LT | linked | 2026-11-24 02:30:05 | - | - | - | -");
+        let unreachable = MemberStatus { reachability: Reachability::Unreachable, ..linked };
+        let worst = MemberStatus {
+            reason: Some("silent for 3 s".to_owned()),
+            behind: ReplicationLag { entries: 1200, seconds: 185, eta_seconds: Some(7_500) },
+            forks: 1,
+            strays: 3,
+            quarantined: 2,
+            ..unreachable.clone()
+        };
         assert_eq!(
-            row(&member("unreachable", &worst)),
+            row(&worst),
             "LT | unreachable (silent for 3 s) | 2026-11-24 02:30:05 | 1200 entries, 3 min 5 s | in 2 h 5 min | \
              1 (3 strays) | 2"
         );
-        let never_seen = json!({"since": null});
-        assert_eq!(row(&member("unreachable", &never_seen)), "LT | unreachable | - | - | - | - | -");
+        assert_eq!(row(&MemberStatus { since: None, ..unreachable }), "LT | unreachable | - | - | - | - | -");
     }
 
     #[test]
     fn heading_distinguishes_healthy_starting_and_unhealthy() {
-        let members = [member("own", &json!({"member": "UA"})), member("unreachable", &json!({}))];
-        let healthy = json!({"name": "kyiv-1", "member": "UA", "members": members, "healthy": true, "issues": []});
-        assert_eq!(issues(&healthy), Vec::<String>::new(), "members cut off by a drill are not an issue");
-        assert_eq!(heading(&healthy, &[]), "HEALTHY  kyiv-1 of UA: 0 of 1 other members reachable, no problems found");
-
-        let mut starting = healthy.clone();
-        (starting["healthy"], starting["state"]) = (json!(false), json!("starting"));
-        let text = heading(&starting, &issues(&starting));
-        assert_eq!(text, "STARTING  kyiv-1 of UA: not yet linked to any of 1 other members");
-
-        let mut unhealthy = healthy;
-        unhealthy["healthy"] = json!(false);
-        unhealthy["issues"] = json!([
-            {"severity": "critical", "code": "store-read-only", "message": "the disk is full"},
-            {"severity": "warning", "code": "link-down", "message": "a link is down", "since": "2026-11-24T02:30:05.123Z"},
-        ]);
-        let expected = ["the disk is full", "a link is down (since 2026-11-24 02:30:05)"];
-        assert_eq!(issues(&unhealthy), expected);
-        let text = heading(&unhealthy, &issues(&unhealthy));
-        assert_eq!(text, "UNHEALTHY  kyiv-1 of UA: 2 issues; run `vatra doctor` for remedies");
-        assert_eq!(issues(&json!({})).len(), 1, "a node that does not report its health must not appear healthy");
+        let mut status = example();
+        status.members[1].reachability = Reachability::Unreachable;
+        assert_eq!(heading(&status), "HEALTHY  kyiv-1 of UA: 0 of 1 other members reachable, no problems found");
+        status.state = RunState::Starting;
+        assert_eq!(heading(&status), "STARTING  kyiv-1 of UA: not yet linked to any of 1 other members");
+        status.issues = vec![issue("the disk is full", None), issue("a link is down", WallMs::parse(TIME))];
+        assert_eq!(heading(&status), "UNHEALTHY  kyiv-1 of UA: 2 issues; run `vatra doctor` for remedies");
+        let lines = Vec::from_iter(status.issues.iter().flat_map(issue_lines));
+        assert_eq!(lines, ["  - the disk is full", "  - a link is down (since 2026-11-24 02:30:05)"]);
     }
 
     #[test]
     fn issue_is_wrapped_to_100_columns() {
-        let lines = issue_lines(&format!("{}\u{1b}[2J end", "word ".repeat(50)));
+        let lines = issue_lines(&issue(&format!("{}\u{1b}[2J end", "word ".repeat(50)), None));
         assert!(lines.len() > 2 && lines.iter().all(|line| line.chars().count() <= 100), "{lines:?}");
         assert!(lines[0].starts_with("  - word") && lines[1].starts_with("    word"), "{lines:?}");
         assert!(!lines.concat().contains('\u{1b}'), "{lines:?}");
@@ -344,7 +291,7 @@ mod tests {
 
     #[test]
     fn durations_use_at_most_two_units() {
-        let all = [59, 60, 3_599, 3_600, 86_399, 86_400, 999_999].map(|seconds| duration(Some(seconds)));
+        let all = [59, 60, 3_599, 3_600, 86_399, 86_400, 999_999].map(duration);
         assert_eq!(all, ["59 s", "1 min 0 s", "59 min 59 s", "1 h 0 min", "23 h 59 min", "1 d 0 h", "11 d 13 h"]);
     }
 }

@@ -1,15 +1,18 @@
 //! `vatra subscription`, and the management subcommands that it shares with `vatra sink`.
 
 use clap::{Args, Subcommand};
-use serde_json::{Value, json};
-use ureq::http::Method;
+use vatra_api_types::routes::{
+    DiscardDeadLetters, ListSubscriptions, PauseSubscription, PutSubscription, RemoveSubscription, ReplaySubscription,
+    ResumeSubscription,
+};
+use vatra_api_types::{DiscardBody, Failure, NamedSubscription, ReplayBody, SinkConfig, SubscriptionRequest};
 use vatra_model::WallMs;
 
-use super::api::{Api, percent_encode};
+use super::api::Api;
 use super::exit::Exit;
 use super::input;
 use super::print::{self, Printer};
-use super::status::{flat, list, text};
+use super::status::or_dash;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum SubscriptionCommand {
@@ -45,6 +48,12 @@ pub(crate) struct NewSubscription {
 pub(crate) struct SubscriptionName {
     /// Name of the subscription or sink.
     name: String,
+}
+
+impl SubscriptionName {
+    fn into_parameter(self) -> vatra_api_types::SubscriptionName {
+        vatra_api_types::SubscriptionName(self.name)
+    }
 }
 
 #[derive(Debug, Subcommand)]
@@ -84,25 +93,21 @@ pub(crate) enum ManageCommand {
 
 pub(crate) fn run(command: SubscriptionCommand, api: &Api, out: &mut Printer) -> anyhow::Result<Exit> {
     match command {
-        SubscriptionCommand::Add { new, program } => add(&new, "token", json!(program), api, out),
+        SubscriptionCommand::Add { new, program } => add(new, Some(program), None, api, out),
         SubscriptionCommand::Manage(command) => manage(command, api, out),
     }
 }
 
-fn path(name: &str) -> String {
-    format!("/api/v1/subscriptions/{}", percent_encode(name))
-}
-
-/// Creates a subscription. `field` is `token` or `sink`, and `receiver` is the value of that request field.
+/// Creates a subscription that is read with the API token named `token`, or is delivered to `sink`.
 pub(super) fn add(
-    new: &NewSubscription,
-    field: &str,
-    receiver: Value,
+    NewSubscription { name, filters, from_start, replace }: NewSubscription,
+    token: Option<String>,
+    sink: Option<SinkConfig>,
     api: &Api,
     out: &mut Printer,
 ) -> anyhow::Result<Exit> {
-    let body = json!({"filter": new.filters, "from_start": new.from_start, "replace": new.replace, field: receiver});
-    let added = api.send(Method::PUT, &path(&new.name), Some(&body), &[])?.body;
+    let body = SubscriptionRequest { filter: filters, token, sink, from_start, replace };
+    let added = api.call(PutSubscription { name: vatra_api_types::SubscriptionName(name), body })?;
     if out.is_json() {
         out.json(&added)?;
     } else {
@@ -112,73 +117,73 @@ pub(super) fn add(
 }
 
 pub(super) fn manage(command: ManageCommand, api: &Api, out: &mut Printer) -> anyhow::Result<Exit> {
-    let (SubscriptionName { name }, verb, body, summary) = match command {
+    let is_discard = matches!(command, ManageCommand::Discard { .. });
+    let (subscription, summary) = match command {
         ManageCommand::List => {
-            let all = api.get("/api/v1/subscriptions")?;
-            match list(&all, "items") {
+            match &api.call(ListSubscriptions {})?.items[..] {
                 items if out.is_json() => out.json(&items)?,
                 [] => out.line("no subscriptions or sinks")?,
                 items => table(items, out)?,
             }
             return Ok(Exit::Success);
         }
-        ManageCommand::Pause(name) => (name, "/pause", None, "is paused"),
-        ManageCommand::Resume(name) => (name, "/resume", None, "is resumed"),
-        ManageCommand::Replay { which, since, .. } => (which, "/replay", Some(json!({"since": since})), "is rewound"),
-        ManageCommand::Discard { which, withdrawals } => {
-            (which, "/discard", Some(json!({"withdrawals": withdrawals})), "has discarded its dead letters")
+        ManageCommand::Pause(which) => (api.call(PauseSubscription { name: which.into_parameter() })?, "is paused"),
+        ManageCommand::Resume(which) => (api.call(ResumeSubscription { name: which.into_parameter() })?, "is resumed"),
+        ManageCommand::Replay { which, since, .. } => {
+            (api.call(ReplaySubscription { name: which.into_parameter(), body: ReplayBody { since } })?, "is rewound")
         }
-        ManageCommand::Remove(name) => (name, "", None, "is removed"),
+        ManageCommand::Discard { which, withdrawals } => {
+            let request = DiscardDeadLetters { name: which.into_parameter(), body: DiscardBody { withdrawals } };
+            (api.call(request)?, "has discarded its dead letters")
+        }
+        ManageCommand::Remove(which) => (api.call(RemoveSubscription { name: which.into_parameter() })?, "is removed"),
     };
-    let method = if verb.is_empty() { Method::DELETE } else { Method::POST };
-    let response = api.send(method, &(path(&name) + verb), body.as_ref(), &[])?.body;
     if out.is_json() {
-        out.json(&response)?;
+        out.json(&subscription)?;
     } else {
-        out.line(&format!("{name} {summary}"))?;
-        let kept = response["sink"]["dead_letters"].as_object().map_or(0, serde_json::Map::len);
-        if verb == "/discard" && kept > 0 {
+        out.line(&print::sanitize(&format!("{} {summary}", subscription.name)))?;
+        let kept = subscription.sink.map_or(0, |sink| sink.dead_letters.len());
+        if is_discard && kept > 0 {
             print::hint(&format!("kept {kept} cancellations and erasures; use --withdrawals to discard them too"));
         }
     }
     Ok(Exit::Success)
 }
 
-fn table(items: &[Value], out: &mut Printer) -> anyhow::Result<()> {
+fn table(items: &[NamedSubscription], out: &mut Printer) -> anyhow::Result<()> {
     let mut issues = Vec::new();
     let rows = items.iter().map(|item| {
-        let (name, sink) = (text(item, "name"), &item["sink"]);
-        let failure = |failure: &Value| format!("since {}: {}", text(failure, "since"), text(failure, "reason"));
+        let (name, sink) = (&item.name, item.sink.as_ref());
+        let failure = |failure: &Failure| format!("since {}: {}", failure.since, failure.reason);
         let mut state = "ok";
-        for (record, cause) in sink["dead_letters"].as_object().into_iter().flatten() {
-            issues.push(format!("{name}: dead letter {record:.8} {}", failure(cause)));
+        for (record, cause) in sink.iter().flat_map(|sink| &sink.dead_letters) {
+            issues.push(format!("{name}: dead letter {:.8} {}", record.to_string(), failure(cause)));
             state = "dead letters";
         }
-        if let Some(cause) = item.get("paused") {
-            issues.push(format!("{name}: paused: {}", flat(cause)));
+        if let Some(cause) = &item.paused {
+            issues.push(format!("{name}: paused: {cause}"));
             state = "paused";
-        } else if let Some(cause) = sink.get("failing") {
+        } else if let Some(cause) = sink.and_then(|sink| sink.failing.as_ref()) {
             issues.push(format!("{name}: failing {}", failure(cause)));
             state = "failing";
         }
-        if sink["sealed"] == false && sink["audit"] == false {
+        if sink.is_some_and(|sink| !sink.sealed && !sink.audit) {
             issues.push(format!("{name}: created on a relay-only node, so it receives no sealed records"));
         }
-        let creator = &sink["created_by"];
-        let creator = if sink.is_null() {
-            "-".to_owned()
-        } else {
-            format!("{}@{}", text(creator, "token"), text(creator, "node"))
+        let receiver = match sink {
+            Some(sink) => format!("{} {}", sink.kind.as_str(), sink.receiver),
+            None => format!("token {}", or_dash(item.token.as_ref())),
         };
-        let to = if sink.is_null() {
-            format!("token {}", text(item, "token"))
-        } else {
-            format!("{} {}", text(sink, "kind"), text(sink, "receiver"))
-        };
-        let filter = Vec::from_iter(list(item, "filter").iter().map(flat)).join(" ");
-        let filter = if sink["audit"] == true { "(audit log)".to_owned() } else { filter };
-        let node = text(sink, "delivered_by");
-        vec![name, to, text(sink, "tlp"), state.to_owned(), text(item, "behind"), node, creator, filter]
+        vec![
+            name.clone(),
+            receiver,
+            or_dash(sink.map(|sink| sink.tlp)),
+            state.to_owned(),
+            or_dash(item.behind),
+            or_dash(sink.and_then(|sink| sink.delivered_by.as_ref())),
+            or_dash(sink.map(|sink| format!("{}@{}", sink.created_by.token, sink.created_by.node))),
+            if sink.is_some_and(|sink| sink.audit) { "(audit log)".to_owned() } else { item.filter.join(" ") },
+        ]
     });
     out.table(&["name", "receiver", "tlp", "state", "behind", "node", "creator", "filter"], rows.collect())?;
     Ok(issues.iter().try_for_each(|issue| out.line(&print::sanitize(issue)))?)

@@ -4,24 +4,24 @@
 //! the site stores the cursor, so the command can resume on any of the site's nodes without repeating acknowledged
 //! events.
 
-use std::io::{BufRead, BufReader, Read};
 use std::time::{Duration, Instant};
 
-use anyhow::Context;
 use clap::Args;
-use serde_json::{Value, json};
-use ureq::http::Method;
+use vatra_api_types::routes::{AcknowledgeStream, FollowStreamLines};
+use vatra_api_types::{
+    AcknowledgeBody, CursorText, Event, EventData, Filters, StreamParameters, StreamStart, SubscriptionName,
+};
+use vatra_client::blocking::wait;
+use vatra_client::{Error, LineStream};
+use vatra_model::view::View;
 
-use super::api::{Api, ApiError, percent_encode, query};
+use super::api::Api;
 use super::exit::Exit;
 use super::input;
 use super::print::{self, Printer};
-use super::status::text;
 use super::target::Target;
-use super::tlp::labelled;
+use super::tlp::labelled_record;
 
-/// Maximum size of an event in bytes. A node never sends a larger event.
-const EVENT_BYTES_MAX: u64 = 16 * 1024 * 1024;
 /// Initial delay before reconnecting. The delay doubles after each attempt.
 const BACKOFF_MIN: Duration = Duration::from_millis(250);
 /// Maximum delay before reconnecting.
@@ -57,12 +57,13 @@ pub(crate) struct TailArgs {
 /// Follows the stream until `--count` is reached, a permanent error occurs, or the process is terminated.
 pub(crate) fn run(args: &TailArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let api = target.connect()?;
-    let mut tail = Tail { args, out, cursor: args.cursor.clone(), printed: 0, events: 0, last_ack: None };
+    let mut tail =
+        Tail { args, out, cursor: args.cursor.clone().map(CursorText), printed: 0, events: 0, last_ack: None };
     let mut backoff = BACKOFF_MIN;
     let mut was_connected = false;
     loop {
         let seen = tail.events;
-        let end = match api.open_stream(&tail.path()) {
+        let end = match wait(api.lines(tail.request())) {
             Ok(stream) => {
                 was_connected = true;
                 let end = tail.follow(stream, &api)?;
@@ -70,26 +71,17 @@ pub(crate) fn run(args: &TailArgs, target: &Target, out: &mut Printer) -> anyhow
                 end
             }
             // Retry only after a successful connection, so that a wrong address fails immediately.
-            Err(error) if was_connected && is_transient(&error) => StreamEnd::Broken(error.to_string()),
+            Err(error) if was_connected && error.is_transient() => StreamEnd::Broken(error.to_string()),
             Err(error) => return Err(error.into()),
         };
         let StreamEnd::Broken(reason) = end else { return Ok(Exit::Success) };
         if tail.events > seen {
             backoff = BACKOFF_MIN;
         }
-        let resume_from = tail.cursor.as_deref().unwrap_or("now; events during the interruption may be missed");
-        print::note(&format!("stream from {} ended ({reason}); resuming from {resume_from}", api.base()));
+        let resume_from = tail.cursor.as_ref().map_or("now; events during the interruption may be missed", |at| &at.0);
+        print::note(&format!("stream from {} ended ({reason}); resuming from {resume_from}", api.url()));
         std::thread::sleep(backoff);
         backoff = (backoff * 2).min(BACKOFF_MAX);
-    }
-}
-
-/// Returns whether a retry may succeed.
-fn is_transient(error: &ApiError) -> bool {
-    match error {
-        ApiError::Unreachable { .. } => true,
-        ApiError::Problem(problem) => problem.status == 429 || problem.status >= 500,
-        ApiError::Tls { .. } | ApiError::Unexpected { .. } => false,
     }
 }
 
@@ -104,24 +96,24 @@ enum StreamEnd {
 struct Tail<'a> {
     args: &'a TailArgs,
     out: &'a mut Printer,
-    cursor: Option<String>,
+    cursor: Option<CursorText>,
     printed: u64,
     events: u64,
     /// Cursor and time of the last acknowledgement attempt.
-    last_ack: Option<(String, Instant)>,
+    last_ack: Option<(CursorText, Instant)>,
 }
 
 impl Tail<'_> {
-    fn path(&self) -> String {
-        let cursor = self.cursor.clone();
-        let from = match (&cursor, self.args.from_start) {
-            (Some(_), _) => None,
-            (None, true) => Some("start".to_owned()),
-            (None, false) => Some("now".to_owned()),
+    fn request(&self) -> FollowStreamLines {
+        let start = if self.args.from_start { StreamStart::Beginning } else { StreamStart::Now };
+        let query = StreamParameters {
+            cursor: self.cursor.clone(),
+            from: self.cursor.is_none().then_some(start),
+            name: self.args.name.clone().map(SubscriptionName),
+            filters: Filters(self.args.filters.clone()),
+            ..StreamParameters::default()
         };
-        let mut parameters = vec![("from", from), ("cursor", cursor), ("name", self.args.name.clone())];
-        parameters.extend(self.args.filters.iter().map(|(name, value)| (name.as_str(), Some(value.clone()))));
-        format!("/api/v1/stream.ndjson{}", query(&parameters))
+        FollowStreamLines { query }
     }
 
     /// Acknowledges the current cursor, so that a named subscription resumes after the printed events.
@@ -130,33 +122,23 @@ impl Tail<'_> {
         if self.last_ack.as_ref().is_some_and(|(acknowledged, _)| acknowledged == cursor) {
             return;
         }
-        let body = json!({"cursor": cursor});
-        match api.send(
-            Method::POST,
-            &format!("/api/v1/subscriptions/{}/acknowledge", percent_encode(name)),
-            Some(&body),
-            &[],
-        ) {
-            Ok(_) => {}
-            // A failure is harmless: unacknowledged events are redelivered, and the next acknowledgement covers them.
-            Err(error) => print::note(&format!("failed to save the cursor of subscription {name}: {error}")),
+        let body = AcknowledgeBody { cursor: cursor.clone() };
+        // A failure is harmless: unacknowledged events are redelivered, and the next acknowledgement covers them.
+        if let Err(error) = api.call(AcknowledgeStream { name: SubscriptionName(name.clone()), body }) {
+            print::note(&format!("failed to save the cursor of subscription {name}: {error}"));
         }
         self.last_ack = Some((cursor.clone(), Instant::now()));
     }
 
-    fn follow(&mut self, stream: impl Read, api: &Api) -> anyhow::Result<StreamEnd> {
-        let mut reader = BufReader::new(stream);
+    fn follow(&mut self, mut stream: LineStream<Event>, api: &Api) -> anyhow::Result<StreamEnd> {
         loop {
-            let line = match read_line(&mut reader) {
-                Ok(Some(line)) => line,
+            match wait(stream.next()) {
+                Ok(Some(event)) => self.handle_event(&event, stream.last_line())?,
                 Ok(None) => return Ok(StreamEnd::Broken("closed by the node".to_owned())),
-                Err(error) => return Ok(StreamEnd::Broken(error.to_string())),
-            };
-            if line.trim_ascii().is_empty() {
-                continue;
+                Err(Error::Unreachable { reason, .. }) => return Ok(StreamEnd::Broken(reason)),
+                Err(error @ Error::Tls { .. }) => return Ok(StreamEnd::Broken(error.to_string())),
+                Err(error) => return Err(error.into()),
             }
-            let event: Value = serde_json::from_slice(&line).context("received an event that is not valid JSON")?;
-            self.handle_event(&event)?;
             if self.last_ack.as_ref().is_none_or(|(_, at)| at.elapsed() >= ACKNOWLEDGE_INTERVAL) {
                 self.acknowledge(api);
             }
@@ -167,90 +149,62 @@ impl Tail<'_> {
     }
 
     /// Prints an event, then advances the cursor. In this order, a failed write cannot skip an event.
-    fn handle_event(&mut self, event: &Value) -> anyhow::Result<()> {
+    fn handle_event(&mut self, event: &Event, line: &[u8]) -> anyhow::Result<()> {
         self.events += 1;
-        let kind = event.get("type").and_then(Value::as_str).unwrap_or_default();
-        match kind {
-            "vatra.checkpoint" | "vatra.heartbeat" => {
-                if self.args.checkpoints {
-                    self.print(event)?;
-                }
-            }
-            "vatra.lagged" => print::warning("this client fell behind; the node is resuming from its cursor"),
-            "vatra.incomplete" => print::warning(&print::sanitize(&text(&event["data"], "reason"))),
-            "vatra.reset" => {
-                let reason = event.get("data").map(|data| text(data, "reason")).unwrap_or_default();
-                let reason = print::sanitize(&reason);
+        match &event.data {
+            EventData::Checkpoint { .. } if self.args.checkpoints => self.print(event, line)?,
+            EventData::Checkpoint { .. } => {}
+            EventData::Gap { .. } => print::warning("this client fell behind; the node is resuming from its cursor"),
+            EventData::Incomplete { reason } => print::warning(reason),
+            EventData::Reset { reason, .. } => {
                 print::warning(&format!("stream was reset to the oldest stored event: {reason}"));
             }
             _ => {
-                self.print(event)?;
+                self.print(event, line)?;
                 self.printed += 1;
             }
         }
-        if let Some(cursor) = cursor_of(event) {
-            self.cursor = Some(cursor.to_owned());
-        }
+        self.cursor = Some(event.cursor.clone());
         Ok(())
     }
 
-    fn print(&mut self, event: &Value) -> anyhow::Result<()> {
-        if self.out.is_json() {
-            self.out.json_line(event)?;
-        } else {
-            self.out.line(&format_event(event))?;
-        }
-        Ok(())
+    /// Prints `event`, or with `--json` the line that it was parsed from.
+    fn print(&mut self, event: &Event, line: &[u8]) -> std::io::Result<()> {
+        if self.out.is_json() { self.out.raw(line) } else { self.out.line(&format_event(event)) }
     }
 }
 
-/// Returns the event's `cursor` extension attribute, which is the position after the event.
-fn cursor_of(event: &Value) -> Option<&str> {
-    event.get("cursor").and_then(Value::as_str)
-}
-
-/// Reads one line without its newline. Returns `None` at the end of the stream.
-fn read_line(reader: &mut impl BufRead) -> std::io::Result<Option<Vec<u8>>> {
-    let mut line = Vec::new();
-    let length = reader.take(EVENT_BYTES_MAX).read_until(b'\n', &mut line)?;
-    if length == 0 {
-        return Ok(None);
-    }
-    if line.pop_if(|last| *last == b'\n').is_none() {
-        // Discard the partial event. The node sends it again after the reconnect.
-        return Err(std::io::Error::other("connection closed in the middle of an event"));
-    }
-    Ok(Some(line))
-}
-
-fn format_event(event: &Value) -> String {
-    let data = event.get("data").unwrap_or(&Value::Null);
-    let time = text(event, "time");
-    let time = time.get(11..19).unwrap_or(&time);
-    let kind = text(event, "type");
-    let kind = kind.strip_prefix("vatra.").unwrap_or(&kind);
-    let severity = text(data, "severity");
-    let name = match (data.get("title"), data.get("name")) {
-        (Some(_), _) => text(data, "title"),
-        (None, Some(_)) => text(data, "name"),
-        // An event for a record that the reader can no longer see contains only the ID.
-        (None, None) => "no longer visible".to_owned(),
-    };
+fn format_event(event: &Event) -> String {
     // Show why the record no longer matches the filter, such as a cancellation.
-    let cause = event.get("cause").and_then(Value::as_str).and_then(|cause| cause.rsplit('.').next());
-    let name = cause.map_or(name.clone(), |cause| format!("({cause}) {name}"));
-    let line = format!(
-        "{time} {kind:<16} {severity:<8} {:<5} {} {}",
-        text(data, "owner"),
-        text(event, "subject").get(..8).unwrap_or("-"),
-        print::truncate(&labelled(data, &name), TITLE_CHARS_MAX),
-    );
-    print::severity(&severity, &print::sanitize(&line))
+    let cause = event.cause.as_deref().and_then(|cause| cause.rsplit('.').next());
+    let cause = cause.map_or_else(String::new, |cause| format!("({cause}) "));
+    let (severity, owner, title) = match &event.data {
+        EventData::Record(View::Alert(alert)) => {
+            let title = labelled_record(alert.tlp, alert.audience.as_ref(), &(cause + &alert.title));
+            (Some(alert.severity), alert.owner.as_str(), title)
+        }
+        EventData::Record(View::Contact(contact)) => {
+            let name = labelled_record(contact.tlp, contact.audience.as_ref(), &(cause + &contact.name));
+            (None, contact.owner.as_str(), name)
+        }
+        // An event for a record that the reader can no longer see contains only the ID.
+        _ => (None, "-", cause + "no longer visible"),
+    };
+    let line = print::sanitize(&format!(
+        "{} {:<16} {:<8} {owner:<5} {:.8} {}",
+        event.time.to_string().get(11..19).unwrap_or("-"),
+        event.r#type.strip_prefix("vatra.").unwrap_or(&event.r#type),
+        severity.map_or("-", |severity| severity.as_str()),
+        event.subject.map_or_else(|| "-".to_owned(), |id| id.to_string()),
+        print::truncate(&title, TITLE_CHARS_MAX),
+    ));
+    severity.map_or_else(|| line.clone(), |severity| print::severity(severity, &line))
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{Value, json};
+    use vatra_api_types::{Endpoint, Problem};
 
     use super::*;
 
@@ -258,42 +212,49 @@ mod tests {
         TailArgs { from_start: false, cursor: None, name: None, filters: Vec::new(), checkpoints: false, count: None }
     }
 
+    const ID: &str = "0123456789abcdef0123456789abcdef";
+    const TIME: &str = "2026-11-24T02:30:00.000000Z";
+
+    fn event(kind: &str, data: &Value) -> Event {
+        let event = json!({
+            "specversion": "1.0", "id": "7", "source": "vatra://LT/ab", "type": kind, "subject": ID, "time": TIME,
+            "datacontenttype": "application/json", "cursor": "ab.7", "data": data,
+        });
+        serde_json::from_value(event).unwrap()
+    }
+
     #[test]
     fn stream_resumes_from_last_cursor() {
         let args = TailArgs { from_start: true, filters: vec![("owner".into(), "LT".into())], ..args() };
         let mut out = Printer::new(true);
         let mut tail = Tail { args: &args, out: &mut out, cursor: None, printed: 0, events: 0, last_ack: None };
-        assert_eq!(tail.path(), "/api/v1/stream.ndjson?from=start&owner=LT");
-        tail.handle_event(&json!({"type": "vatra.checkpoint", "cursor": "ab.7"})).unwrap();
-        assert_eq!(tail.path(), "/api/v1/stream.ndjson?cursor=ab.7&owner=LT");
+        assert_eq!(tail.request().encode().unwrap().target(), "/api/v1/stream.ndjson?from=start&owner=LT");
+        tail.handle_event(&event("vatra.checkpoint", &json!({"position": 7})), b"").unwrap();
+        assert_eq!(tail.request().encode().unwrap().target(), "/api/v1/stream.ndjson?cursor=ab.7&owner=LT");
         assert_eq!((tail.printed, tail.events), (0, 1));
     }
 
     #[test]
     fn left_event_shows_cause() {
-        let event = json!({"type": "vatra.alert.left", "cause": "vatra.alert.cancelled", "subject": "0123456789",
-            "time": "2026-11-24T02:30:00.000Z", "data": {"title": "Grid down", "severity": "severe", "owner": "LT"}});
-        assert!(
-            format_event(&event).contains("alert.left") && format_event(&event).contains("(cancelled) Grid down"),
-            "{}",
-            format_event(&event)
-        );
-        let hidden =
-            json!({"type": "vatra.alert.left", "subject": "0123456789", "data": {"id": "0123456789", "kind": "alert"}});
-        assert!(format_event(&hidden).contains("01234567 no longer visible"), "{}", format_event(&hidden));
-    }
-
-    #[test]
-    fn truncated_event_is_rejected() {
-        assert_eq!(read_line(&mut &b"{}\n{"[..]).unwrap(), Some(b"{}".to_vec()));
-        assert!(read_line(&mut &b"{\"a\""[..]).is_err());
-        assert_eq!(read_line(&mut &b""[..]).unwrap(), None);
+        let alert = json!({
+            "record": "alert", "id": ID, "code": "108M-SBXH", "owner": "LT", "writers": ["LT"], "kind": "outage",
+            "status": "cancelled", "cancel_disputed": false, "class": "flash", "title": "Grid down", "severity": "severe",
+            "tlp": "green", "sectors": ["energy"], "issued_at": TIME, "modified_at": TIME, "version": [],
+            "newer_than_node": false,
+        });
+        let left = Event { cause: Some("vatra.alert.cancelled".to_owned()), ..event("vatra.alert.left", &alert) };
+        let line = format_event(&left);
+        assert!(line.contains("02:30:00 alert.left") && line.contains("(cancelled) Grid down"), "{line}");
+        let line = format_event(&event("vatra.alert.left", &json!({"id": ID, "kind": "alert"})));
+        assert!(line.contains("01234567 no longer visible"), "{line}");
     }
 
     #[test]
     fn only_transient_errors_are_retried() {
-        let problem = |status| ApiError::Problem(super::super::api::Problem { status, ..Default::default() });
-        assert!(is_transient(&problem(503)) && is_transient(&problem(429)));
-        assert!(!is_transient(&problem(401)) && !is_transient(&problem(400)));
+        let is_transient = |status: u16| {
+            Error::Rejected(Problem::new(status.try_into().unwrap(), "kind", "Title", "detail")).is_transient()
+        };
+        assert!(is_transient(503) && is_transient(429));
+        assert!(!is_transient(401) && !is_transient(400));
     }
 }

@@ -43,7 +43,7 @@ impl Target {
         self.connect_with_timeout(IO_TIMEOUT)
     }
 
-    /// Like `connect`, but with the given timeout for each read and write.
+    /// Like `connect`, but with the given timeout for each read.
     pub(crate) fn connect_with_timeout(&self, io_timeout: Duration) -> anyhow::Result<Api> {
         let url = self.url()?;
         self.tls.check(&url, self.api.is_none() && self.dir.is_some())?;

@@ -2,36 +2,38 @@
 //!
 //! A document starts with the strictest label of its content. In a list, each restricted row has its own label.
 
-use serde_json::Value;
 use vatra_formats::export::tlp_label;
+use vatra_model::Audience;
 use vatra_model::schema::enums::Tlp;
+use vatra_model::view::{AlertView, ContactView};
 
 use super::print;
-
-/// Returns the `tlp` field of an API resource. A missing or unknown label counts as TLP:RED.
-pub(super) fn of(resource: &Value) -> Tlp {
-    resource["tlp"].as_str().and_then(Tlp::find).unwrap_or(Tlp::Red)
-}
 
 /// Formats the line that labels a whole document, such as `TLP:AMBER`.
 pub(super) fn heading(tlp: Tlp) -> String {
     print::bold(&tlp_label(tlp))
 }
 
-/// Returns `text`, prefixed with the record's label if the record is sealed or stricter than TLP:GREEN.
-pub(super) fn labelled(record: &Value, text: &str) -> String {
-    match record["tlp"].as_str().and_then(Tlp::find) {
-        Some(tlp) if record.get("audience").is_some() => prefixed(tlp, text),
-        Some(tlp) => labelled_as(tlp, text),
-        None => text.to_owned(),
+/// Returns `text`, prefixed with `tlp` if that is stricter than TLP:GREEN.
+pub(super) fn labelled(tlp: Tlp, text: &str) -> String {
+    labelled_record(tlp, None, text)
+}
+
+/// Like [`labelled`], but a record that is sealed for an audience shows its label at any level.
+pub(super) fn labelled_record(tlp: Tlp, audience: Option<&Audience>, text: &str) -> String {
+    if tlp > Tlp::Green || audience.is_some() {
+        format!("[{}] {text}", tlp.as_str().to_uppercase())
+    } else {
+        text.to_owned()
     }
 }
 
-/// Returns `text`, prefixed with `tlp` if that is stricter than TLP:GREEN.
-pub(super) fn labelled_as(tlp: Tlp, text: &str) -> String {
-    if tlp > Tlp::Green { prefixed(tlp, text) } else { text.to_owned() }
+/// Returns the title of an alert with its label.
+pub(super) fn alert_title(alert: &AlertView) -> String {
+    labelled_record(alert.tlp, alert.audience.as_ref(), &alert.title)
 }
 
-fn prefixed(tlp: Tlp, text: &str) -> String {
-    format!("[{}] {text}", tlp.as_str().to_uppercase())
+/// Returns the name of a contact with its label.
+pub(super) fn contact_name(contact: &ContactView) -> String {
+    labelled_record(contact.tlp, contact.audience.as_ref(), &contact.name)
 }

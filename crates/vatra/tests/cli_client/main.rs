@@ -27,15 +27,50 @@ fn stderr(output: &Output) -> String {
 const PUBLISH: [&str; 7] =
     ["alert", "publish", "--kind=outage", "--title=Grid", "--severity=severe", "--sector=energy,water", "--tlp=green"];
 
+/// Returns a complete alert whose id is `byte` repeated, with the fields of `changes`.
+fn alert(byte: u8, changes: Value) -> Value {
+    let time = "2026-12-20T10:00:00.000000Z";
+    let mut alert = json!({
+        "record": "alert", "id": hex::encode([byte; 16]), "code": "0000-0000", "owner": "UA", "writers": ["UA"],
+        "kind": "outage", "status": "active", "class": "routine", "title": "Grid", "severity": "minor", "tlp": "green",
+        "sectors": ["energy"], "issued_at": time, "modified_at": time, "received_at": time, "indicators_total": 0,
+        "cancel_disputed": false, "newer_than_node": false, "version": [],
+    });
+    alert.as_object_mut().unwrap().extend(changes.as_object().unwrap().clone());
+    alert
+}
+
+fn receipt() -> Value {
+    json!({"id": "ab".repeat(16), "position": 7, "log": "cd".repeat(16), "seq": 3, "created": true, "changed": true})
+}
+
+fn status() -> Value {
+    serde_json::from_str(include_str!("status.json")).unwrap()
+}
+
+fn problem(status: u16, detail: &str) -> Value {
+    json!({"type": "about:blank", "title": "Rejected", "status": status, "detail": detail})
+}
+
+/// Asserts that `body` has the fields of `expected`, and that its other fields are null or empty.
+#[track_caller]
+fn assert_body(body: &[u8], expected: &Value) {
+    let mut sent = if body.is_empty() { Value::Null } else { serde_json::from_slice(body).unwrap() };
+    if let Some(fields) = sent.as_object_mut() {
+        let unset = [Value::Null, json!([]), json!({})];
+        fields.retain(|name, value| expected.get(name).is_some() || !unset.contains(value));
+    }
+    assert_eq!(sent, *expected);
+}
+
 /// Responds to a bulk request. Lines titled `bad` are rejected, and lines titled `old` already exist.
 fn bulk(body: &[u8]) -> FakeResponse {
     let mut lines = String::new();
     for (index, line) in body.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()).enumerate() {
         let alert: Value = serde_json::from_slice(line).expect("request line is valid JSON");
         let result = match alert["title"].as_str() {
-            Some("bad") => json!({"line": index + 1, "problem": {"field": "title", "detail": "is bad"}}),
-            Some("old") => json!({"line": index + 1, "id": "00", "created": false}),
-            _ => json!({"line": index + 1, "id": "00", "created": true}),
+            Some("bad") => json!({"line": index + 1, "problem": vatra_api_types::Problem::field("title", "is bad")}),
+            title => json!({"line": index + 1, "id": "00".repeat(16), "created": title != Some("old")}),
         };
         lines.push_str(&format!("{result}\n"));
     }
@@ -49,8 +84,7 @@ fn line(title: &str) -> String {
 #[test]
 fn publish_sends_fields_idempotency_key_and_token() {
     let id = "ab".repeat(16);
-    let response = json!({"id": id, "position": 7, "log": "cd", "seq": 3});
-    let node = FakeNode::start(move |_| FakeResponse::json(201, &response));
+    let node = FakeNode::start(|_| FakeResponse::json(201, &receipt()));
     let output = vatra(&node, &PUBLISH);
     assert_eq!((output.status.code(), stdout(&output)), (Some(0), format!("published {id} at position 7\n")));
     let request = node.requests().remove(0);
@@ -59,13 +93,12 @@ fn publish_sends_fields_idempotency_key_and_token() {
     assert!(request.header("idempotency-key").is_some_and(|key| key.len() == 36));
     let expected = json!({
         "kind": "outage", "title": "Grid", "severity": "severe", "sectors": ["energy", "water"], "tlp": "green"});
-    assert_eq!(serde_json::from_slice::<Value>(&request.body).unwrap(), expected);
+    assert_body(&request.body, &expected);
 }
 
 #[test]
 fn ambiguous_id_prefix_is_rejected() {
-    let candidates =
-        [json!({"id": "0b".repeat(16), "title": "Grid"}), json!({"id": "0b".repeat(15) + "0c", "title": "Port"})];
+    let candidates = [alert(0x0b, json!({})), alert(0, json!({"id": "0b".repeat(15) + "0c", "title": "Port"}))];
     let response = json!({"items": candidates, "next": null, "total": 2});
     let node = FakeNode::start(move |_| FakeResponse::json(200, &response));
     let output = vatra(&node, &["alert", "cancel", "0b0b0b0b"]);
@@ -74,7 +107,7 @@ fn ambiguous_id_prefix_is_rejected() {
         assert!(stderr(&output).contains(candidate), "{}", stderr(&output));
     }
     let paths: Vec<String> = node.requests().into_iter().map(|request| request.path).collect();
-    assert_eq!(paths, ["/api/v1/alerts?id=0b0b0b0b&realm=ops%2Cexercise&limit=5"], "no cancel request may be sent");
+    assert_eq!(paths, ["/api/v1/alerts?limit=5&id=0b0b0b0b&realm=ops%2Cexercise"], "no cancel request may be sent");
 }
 
 #[test]
@@ -94,14 +127,14 @@ fn untrusted_responses_are_sanitised_or_rejected() {
     assert_eq!(output.status.code(), Some(1));
     assert!(!stderr(&output).contains('\u{1b}') && stderr(&output).contains("boom"), "{}", stderr(&output));
 
-    let alert = json!({"items": [{"id": "00", "title": "a\u{1b}]0;x\u{7}b\u{202e}c"}], "next": null, "total": 1});
+    let alert = json!({"items": [alert(0, json!({"title": "a\u{1b}]0;x\u{7}b\u{202e}c"}))], "next": null, "total": 1});
     let node = FakeNode::start(move |_| FakeResponse::json(200, &alert));
     let output = vatra(&node, &["alert", "list"]);
     assert_eq!(output.status.code(), Some(0));
     assert!(!stdout(&output).contains(['\u{1b}', '\u{7}', '\u{202e}']), "{}", stdout(&output));
 
     let node = FakeNode::start(|_| FakeResponse::text(200, "<html>".into()));
-    assert!(stderr(&vatra(&node, &["status"])).contains("invalid JSON"));
+    assert!(stderr(&vatra(&node, &["status"])).contains("unexpected response"));
 }
 
 #[test]
@@ -146,7 +179,9 @@ fn interrupted_import_exits_with_4() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("alerts.ndjson");
     fs::write(&path, [line("a"), line("b")].join("\n")).unwrap();
-    let node = FakeNode::start(|_| FakeResponse::truncated("{\"line\":1,\"id\":\"00\",\"created\":true}\n"));
+    let node = FakeNode::start(|_| {
+        FakeResponse::truncated(&format!("{}\n", json!({"line": 1, "id": "00".repeat(16), "created": true})))
+    });
     let output = vatra(&node, &["alert", "import", path.to_str().unwrap()]);
     assert_eq!(output.status.code(), Some(4), "{}", stderr(&output));
     assert!(stdout(&output).starts_with("1 new"), "{}", stdout(&output));
@@ -157,24 +192,26 @@ fn interrupted_import_exits_with_4() {
 fn list_follows_page_cursors() {
     let node = FakeNode::start(|request| {
         let next = if request.path.contains("cursor=") { json!(null) } else { json!("c 1") };
-        FakeResponse::json(200, &json!({"items": [{"id": request.path}], "next": next, "total": 2}))
+        FakeResponse::json(
+            200,
+            &json!({"items": [alert(u8::from(next.is_null()), json!({}))], "next": next, "total": 2}),
+        )
     });
     let output = vatra(&node, &["alert", "list", "--owner", "LT", "--text", "a b", "--json"]);
     let list: Value = serde_json::from_str(&stdout(&output)).unwrap();
     assert_eq!(list["items"].as_array().unwrap().len(), 2);
     let paths: Vec<String> = node.requests().into_iter().map(|request| request.path).collect();
-    assert_eq!(paths[0], "/api/v1/alerts?owner=LT&text=a%20b&grouped=true&limit=50");
-    assert_eq!(paths[1], "/api/v1/alerts?owner=LT&text=a%20b&grouped=true&limit=49&cursor=c%201");
+    assert_eq!(paths[0], "/api/v1/alerts?limit=50&grouped=true&owner=LT&text=a+b");
+    assert_eq!(paths[1], "/api/v1/alerts?limit=49&cursor=c+1&grouped=true&owner=LT&text=a+b");
 }
 
 #[test]
 fn gravest_sorts_by_severity_with_one_line_per_alert() {
     let node = FakeNode::start(|request| {
-        let severity = request.path.split(['=', '&']).nth(1).unwrap().to_owned();
-        let alert = json!({
-            "id": "0123456789abcdef0123456789abcdef", "owner": "UA", "severity": severity, "status": "active",
-            "received_at": "2026-12-20T10:00:00.000Z", "title": "long title ".repeat(20),
-        });
+        let severity = request.path.split(['?', '&']).find_map(|pair| pair.strip_prefix("severity=")).unwrap();
+        let changes =
+            json!({"id": "0123456789abcdef".repeat(2), "severity": severity, "title": "long title ".repeat(20)});
+        let alert = alert(0, changes);
         FakeResponse::json(200, &json!({"items": [alert], "next": null, "total": 7}))
     });
     let output = vatra(&node, &["alert", "list", "--gravest", "--since", "2026-12-20T08:00"]);
@@ -189,10 +226,10 @@ fn gravest_sorts_by_severity_with_one_line_per_alert() {
 #[test]
 fn search_continues_past_empty_pages() {
     let node = FakeNode::start(|request| {
-        let page = match request.path.split("cursor=").nth(1) {
-            None => json!({"items": [{"id": "first"}], "next": "1", "total": 1}),
+        let page = match request.path.split(['?', '&']).find_map(|pair| pair.strip_prefix("cursor=")) {
+            None => json!({"items": [alert(1, json!({"title": "first"}))], "next": "1", "total": 1}),
             Some("1") => json!({"items": [], "next": "2", "total": 0}),
-            Some("2") => json!({"items": [{"id": "third"}], "next": "3", "total": 1}),
+            Some("2") => json!({"items": [alert(3, json!({"title": "third"}))], "next": "3", "total": 1}),
             Some(_) => json!({"items": [], "next": "3", "total": 0}),
         };
         FakeResponse::json(200, &page)
@@ -207,16 +244,19 @@ fn search_continues_past_empty_pages() {
 fn tail_reconnects_from_last_cursor() {
     let node = FakeNode::start(|request| {
         let event = |number: usize| {
-            json!({"type": "vatra.alert.created", "subject": "ab".repeat(16),
-            "time": "2026-11-24T02:30:00.000Z", "cursor": format!("s.{number}"), "data": {"title": number}})
+            json!({
+                "specversion": "1.0", "id": number.to_string(), "source": "vatra://UA/00", "type": "vatra.alert.created",
+                "subject": "ab".repeat(16), "time": "2026-11-24T02:30:00.000Z", "datacontenttype": "application/json",
+                "cursor": format!("s.{number}"), "data": alert(0xab, json!({"title": number.to_string()})),
+            })
         };
-        match request.path.as_str() {
-            "/api/v1/stream.ndjson?from=start" => {
+        match (request.path.as_str(), request.header("last-event-id")) {
+            ("/api/v1/stream.ndjson?from=start", None) => {
                 FakeResponse::truncated(&format!("{}\n{}\n{{\"type", event(1), event(2)))
             }
-            "/api/v1/stream.ndjson?cursor=s.2" => FakeResponse::text(200, format!("{}\n", event(3))),
-            "/api/v1/stream.ndjson?cursor=s.3" => FakeResponse::json(410, &json!({"detail": "too old"})),
-            other => FakeResponse::json(404, &json!({"detail": other})),
+            (_, Some("s.2")) => FakeResponse::text(200, format!("{}\n", event(3))),
+            (_, Some("s.3")) => FakeResponse::json(410, &problem(410, "too old")),
+            (other, _) => FakeResponse::json(404, &problem(404, other)),
         }
     });
     let output = vatra(&node, &["tail", "--from-start", "--json", "--count", "3"]);
@@ -225,7 +265,7 @@ fn tail_reconnects_from_last_cursor() {
         .lines()
         .map(|line| serde_json::from_str::<Value>(line).unwrap()["data"]["title"].clone())
         .collect();
-    assert_eq!(titles, [1, 2, 3]);
+    assert_eq!(titles, ["1", "2", "3"]);
 
     let output = vatra(&node, &["tail", "--from-start", "--count", "4"]);
     assert_eq!(output.status.code(), Some(1), "a rejected cursor must not be retried");
@@ -243,12 +283,29 @@ fn import_watch_retries_only_temporary_failures() {
     let node = FakeNode::start(move |request| {
         let status =
             if is_huge(&request.body) { 413 } else { [503, 429, 401][attempts.fetch_add(1, Ordering::Relaxed)] };
-        FakeResponse::json(status, &json!({"title": "No"}))
+        FakeResponse::json(status, &problem(status, "no"))
     });
     let output = vatra(&node, &["alert", "import", "--watch", "--every=10ms", dir.path().to_str().unwrap()]);
     assert!(output.status.code() == Some(1) && stderr(&output).contains("HTTP 401"), "{}", stderr(&output));
     let (huge, later): (Vec<_>, Vec<_>) = node.requests().into_iter().partition(|request| is_huge(&request.body));
     assert_eq!((huge.len(), later.len()), (1, 3));
+}
+
+/// Returns a minimal successful response of a route.
+fn response_to(method: &str, path: &str) -> Value {
+    match (method, &path.split('/').skip(3).collect::<Vec<_>>()[..]) {
+        (_, ["status"]) => status(),
+        (_, ["links", "cut"]) => json!({"members": ["LT", "PL"], "seconds": 30, "reason": "drill"}),
+        (_, ["links", "heal"]) => json!({"healed": 1}),
+        (_, ["alerts", id, "reach"]) => json!({"id": id, "members": []}),
+        (_, ["alerts", _, "history"]) => json!({"items": [], "next": null, "total": 0}),
+        ("GET", ["alerts", _]) => alert(0xab, json!({})),
+        // A contact has the same metadata as an alert.
+        ("GET", ["contacts", _]) => {
+            alert(0xab, json!({"record": "contact", "name": "n"}))
+        }
+        _ => receipt(),
+    }
 }
 
 #[test]
@@ -279,19 +336,18 @@ fn commands_use_expected_api_routes() {
         (vec!["digest"], "GET", "/api/v1/status".into(), Value::Null),
     ];
     for (arguments, method, path, body) in cases {
-        let node = FakeNode::start(|_| FakeResponse::json(200, &json!({"id": "00", "digest": "00ff"})));
+        let node = FakeNode::start(|request| FakeResponse::json(200, &response_to(&request.method, &request.path)));
         let output = vatra(&node, &arguments);
         assert_eq!(output.status.code(), Some(0), "{arguments:?}: {}", stderr(&output));
         let request = node.requests().remove(0);
         assert_eq!((request.method.as_str(), &request.path), (method, &path), "{arguments:?}");
-        let sent = if request.body.is_empty() { Value::Null } else { serde_json::from_slice(&request.body).unwrap() };
-        assert_eq!(sent, body, "{arguments:?}");
+        assert_body(&request.body, &body);
     }
 }
 
 #[test]
 fn dir_option_supplies_api_address_and_token() {
-    let node = FakeNode::start(|_| FakeResponse::json(200, &json!({"digest": "00ff"})));
+    let node = FakeNode::start(|_| FakeResponse::json(200, &status()));
     let home = tempfile::tempdir().unwrap();
     let dir = home.path().join("lab");
     let created = Command::new(env!("CARGO_BIN_EXE_vatra"))
@@ -309,7 +365,7 @@ fn dir_option_supplies_api_address_and_token() {
         .env("VATRA_API", "http://127.0.0.1:1")
         .output()
         .unwrap();
-    assert_eq!(stdout(&output), "00ff\n", "{}", stderr(&output));
+    assert_eq!(stdout(&output), "00ff".repeat(16) + "\n", "{}", stderr(&output));
     let token = fs::read_to_string(dir.join("ua-1/admin.token")).unwrap();
     assert_eq!(node.requests()[0].header("authorization"), Some(format!("Bearer {}", token.trim()).as_str()));
 }

@@ -1,13 +1,13 @@
 //! `vatra alert claim` and `vatra alert release`: assignment of an alert to one operator of a site.
 
 use clap::Args;
-use serde_json::{Value, json};
-use ureq::http::Method;
+use vatra_api_types::ClaimBody;
+use vatra_api_types::routes::{ClaimAlert, ReadAlert, ReleaseAlert};
 use vatra_model::RecordPrefix;
 
 use crate::cli::exit::Exit;
-use crate::cli::print::{self, Printer};
-use crate::cli::status::{format_time, text};
+use crate::cli::print::Printer;
+use crate::cli::status::format_time;
 use crate::cli::target::Target;
 
 #[derive(Debug, Args)]
@@ -31,32 +31,22 @@ pub(crate) struct ReleaseArgs {
 pub(super) fn claim(args: &ClaimArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let api = target.connect()?;
     let id = api.alert_id(args.id)?;
-    let mut body = serde_json::Map::new();
-    body.extend(args.by.as_ref().map(|by| ("by".to_owned(), json!(by))));
-    if args.take_over {
-        // A takeover must name the token of the claim that it replaces.
-        let alert = api.get(&format!("/api/v1/alerts/{id}"))?;
-        body.extend(alert.pointer("/claim/token").map(|token| ("takes_over".to_owned(), token.clone())));
-    }
-    let claim = api.send(Method::POST, &format!("/api/v1/alerts/{id}/claim"), Some(&Value::Object(body)), &[])?.body;
-    if out.is_json() {
-        out.json(&claim)?;
-    } else {
-        let (by, until) = (text(&claim, "by"), format_time(&text(&claim, "until")));
-        out.line(&print::sanitize(&format!("assigned {id} to {by} until {until}")))?;
-    }
+    // A takeover must name the token of the claim that it replaces.
+    let replaced = if args.take_over { api.call(ReadAlert { id })?.claim } else { None };
+    let body = ClaimBody { by: args.by.clone(), takes_over: replaced.map(|claim| claim.token) };
+    let claim = api.call(ClaimAlert { id, body })?;
+    out.json_or_line(&claim, &format!("assigned {id} to {} until {}", claim.by, format_time(claim.until)))?;
     Ok(Exit::Success)
 }
 
 pub(super) fn release(args: &ReleaseArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let api = target.connect()?;
     let id = api.alert_id(args.id)?;
-    let alert = api.get(&format!("/api/v1/alerts/{id}"))?;
-    let Some(token) = alert.pointer("/claim/token") else {
-        out.line(&format!("{id} is not assigned"))?;
-        return Ok(Exit::Success);
-    };
-    let response = api.send(Method::DELETE, &format!("/api/v1/alerts/{id}/claim?token={token}"), None, &[])?;
-    super::print_write_result(&response.body, &format!("unassigned {id}"), out)?;
+    match api.call(ReadAlert { id })?.claim {
+        Some(claim) => {
+            out.json_or_line(&api.call(ReleaseAlert { id, token: claim.token })?, &format!("unassigned {id}"))?
+        }
+        None => out.line(&format!("{id} is not assigned"))?,
+    }
     Ok(Exit::Success)
 }

@@ -1,21 +1,21 @@
 //! `vatra alert indicators`: lists all indicators of an alert as a table, CSV or JSON.
 
 use clap::Args;
-use serde_json::{Value, json};
+use serde_json::json;
+use vatra_api_types::routes::ReadAlertIndicators;
+use vatra_api_types::{IndicatorPage, PageLimit};
 use vatra_formats::export::tlp_label;
-use vatra_model::schema::enums::Tlp;
+use vatra_model::schema::alert_elements::Indicator;
 use vatra_model::{RecordId, RecordPrefix};
 
-use crate::cli::api::{Api, next_page, query};
+use crate::cli::api::Api;
 use crate::cli::exit::{Exit, usage};
-use crate::cli::print::{self, Printer};
+use crate::cli::print::{self, Printer, flat};
 use crate::cli::target::Target;
 use crate::cli::tlp;
 
 /// Number of indicators requested per page.
 const PAGE_ITEMS: usize = 1000;
-/// Indicator fields, in CSV column order. The TLP label follows them in every row.
-const COLUMNS: [&str; 7] = ["iid", "type", "value", "pattern", "valid_from", "valid_until", "to_ids"];
 
 #[derive(Debug, Args)]
 pub(crate) struct IndicatorsArgs {
@@ -32,19 +32,20 @@ pub(crate) fn run(args: &IndicatorsArgs, target: &Target, out: &mut Printer) -> 
         return Err(usage("--csv cannot be used with --json"));
     }
     let api = target.connect()?;
-    let Indicators { tlp, items, total, missing } = fetch_all(api.alert_id(args.id)?, &api)?;
+    let IndicatorPage { tlp, items, total, missing, .. } = fetch_all(api.alert_id(args.id)?, &api)?;
     if out.is_json() {
         out.json(&json!({"tlp": tlp, "items": items, "total": total, "missing": missing}))?;
     } else if args.csv {
-        let mut text = COLUMNS.join(",") + ",tlp\n";
-        for item in &items {
-            text += &format!("{},{}\n", COLUMNS.map(|column| csv_cell(&item[column])).join(","), tlp_label(tlp));
+        let mut text = "iid,type,value,pattern,valid_from,valid_until,to_ids,tlp\n".to_owned();
+        for Indicator { iid, kind, value, pattern, valid_from, valid_until, to_ids } in &items {
+            let cells =
+                [flat(iid), flat(kind), flat(value), flat(pattern), flat(valid_from), flat(valid_until), flat(to_ids)];
+            text += &format!("{},{}\n", cells.map(csv_cell).join(","), tlp_label(tlp));
         }
         out.raw(text.as_bytes())?;
     } else {
-        let to_row = |item: &Value| {
-            let value = if item["value"].is_null() { &item["pattern"] } else { &item["value"] };
-            vec![plain(&item["iid"]), plain(&item["type"]), plain(value)]
+        let to_row = |item: &Indicator| {
+            vec![item.iid.clone(), item.kind.clone(), flat(&item.value.as_ref().or(item.pattern.as_ref()))]
         };
         out.line(&tlp::heading(tlp))?;
         out.table(&["iid", "type", "value"], items.iter().map(to_row).collect())?;
@@ -57,48 +58,22 @@ pub(crate) fn run(args: &IndicatorsArgs, target: &Target, out: &mut Printer) -> 
     Ok(Exit::Success)
 }
 
-/// The indicators of one alert.
-struct Indicators {
-    /// Strictest label that the alert had while the pages were read.
-    tlp: Tlp,
-    items: Vec<Value>,
-    total: u64,
-    /// Number of indicators that the node has not yet received.
-    missing: u64,
-}
-
-/// Fetches all pages.
-fn fetch_all(id: RecordId, api: &Api) -> anyhow::Result<Indicators> {
-    let (mut tlp, mut items, mut next) = (Tlp::Clear, Vec::new(), None);
-    loop {
-        let parameters = [("limit", Some(PAGE_ITEMS.to_string())), ("cursor", next.clone())];
-        let mut page = api.get(&format!("/api/v1/alerts/{id}/indicators{}", query(&parameters)))?;
-        let Some(Value::Array(page_items)) = page.get_mut("items").map(Value::take) else {
-            return Err(api.unexpected("list has no `items` field".to_owned()).into());
-        };
-        items.extend(page_items);
-        tlp = tlp.max(tlp::of(&page));
+/// Joins all pages. The result has the strictest label that the alert had while they were read.
+fn fetch_all(id: RecordId, api: &Api) -> anyhow::Result<IndicatorPage> {
+    let fetch = |cursor| api.call(ReadAlertIndicators { id, limit: Some(PageLimit(PAGE_ITEMS)), cursor });
+    let mut all = fetch(None)?;
+    while let Some(cursor) = all.next {
+        let page = fetch(Some(cursor.clone()))?;
+        all.items.extend(page.items);
         // Stop if the cursor does not advance, which would otherwise loop forever.
-        let has_advanced = next_page(&page) != next;
-        next = next_page(&page);
-        if next.is_none() || !has_advanced {
-            let number = |field: &str| page.get(field).and_then(Value::as_u64).unwrap_or(0);
-            return Ok(Indicators { tlp, items, total: number("total"), missing: number("missing") });
-        }
+        let next = page.next.filter(|next| *next != cursor);
+        all = IndicatorPage { tlp: all.tlp.max(page.tlp), items: all.items, next, ..page };
     }
-}
-
-fn plain(value: &Value) -> String {
-    match value {
-        Value::Null => String::new(),
-        Value::String(text) => text.clone(),
-        other => other.to_string(),
-    }
+    Ok(all)
 }
 
 /// Formats a CSV cell (RFC 4180), escaping formulas because indicator values are untrusted.
-fn csv_cell(value: &Value) -> String {
-    let mut text = plain(value);
+fn csv_cell(mut text: String) -> String {
     if text.starts_with(['=', '+', '-', '@', '\t', '\r']) {
         text.insert(0, '\'');
     }
@@ -113,6 +88,6 @@ mod tests {
     fn csv_cells_are_quoted_and_formulas_escaped() {
         let cells = [json!("a"), json!("a,\"b\""), json!("=1+1"), json!(null), json!(true), json!("@x\ny")];
         let expected = ["a", "\"a,\"\"b\"\"\"", "'=1+1", "", "true", "\"'@x\ny\""];
-        assert_eq!(cells.map(|value| csv_cell(&value)), expected);
+        assert_eq!(cells.map(|value| csv_cell(flat(&value))), expected);
     }
 }

@@ -3,19 +3,21 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use serde_json::{Map, Value, json};
-use ureq::http::Method;
+use serde_json::{Map, Value};
+use vatra_api_types::routes::{CreateAlert, ReaddressAlert, UpdateAlert};
+use vatra_api_types::{CreateOutcome, IdempotencyKey, IfMatch, ReaddressRequest};
+use vatra_client::Error;
+use vatra_client::blocking::wait;
 use vatra_model::RecordPrefix;
+use vatra_model::draft::{AlertDraft, AlertPatch};
 use vatra_model::schema::enums::Tlp;
 
-use super::print_write_result;
-use crate::cli::api::ApiError;
+use super::{print_receipt, print_warnings};
 use crate::cli::audience::{To, print_preview};
 use crate::cli::exit::{Exit, usage};
 use crate::cli::fields::{AlertFields, CreationFields, enum_parser};
 use crate::cli::input;
 use crate::cli::print::{self, Printer};
-use crate::cli::status::{list, text};
 use crate::cli::target::Target;
 
 /// Required alert fields, each with the option that sets it.
@@ -81,69 +83,62 @@ pub(crate) struct UpdateArgs {
 
 /// Publishes an alert, or previews its audience with `--dry-run`.
 pub(crate) fn publish(args: &PublishArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
-    let mut alert = read_base(args.file.as_ref())?;
+    let mut alert = input::read_object(args.file.as_deref())?;
     alert.extend(args.fields.to_json()?);
     args.creation.add_to(&mut alert);
     if args.file.is_none() {
         check_required_fields(&alert)?;
     }
     args.to.add_to(&mut alert);
+    let api = target.connect()?;
+    let body = input::parse_draft(alert, AlertDraft::from_json)?;
     if args.dry_run {
-        let response =
-            target.connect()?.send(Method::POST, "/api/v1/alerts?preview=true", Some(&Value::Object(alert)), &[])?;
-        print_preview(&response.body, out)?;
+        print_preview(&wait(api.preview(body))?, out)?;
         return Ok(Exit::Success);
     }
     let key = args.idempotency_key.clone().unwrap_or_else(|| uuid::Uuid::new_v4().to_string());
-    let headers = [("idempotency-key", key.as_str())];
-    let path = if args.republish { "/api/v1/alerts?republish=true" } else { "/api/v1/alerts" };
-    let sent = target.connect()?.send(Method::POST, path, Some(&Value::Object(alert)), &headers);
-    let response = sent.inspect_err(|error| {
+    let request =
+        CreateAlert { key: Some(IdempotencyKey(key.clone())), preview: false, republish: args.republish, body };
+    let outcome = api.call(request).inspect_err(|error| {
         // The node may have committed the alert before the connection failed, so a retry needs the same key.
-        if matches!(error, ApiError::Unreachable { .. }) {
+        if matches!(error, Error::Unreachable { .. }) {
             print::note(&format!("to retry without publishing twice, add --idempotency-key {key}"));
         }
     })?;
-    let id = response.body.get("id").and_then(Value::as_str).unwrap_or("?");
-    let is_new = response.body.get("created").and_then(Value::as_bool).unwrap_or(response.status == 201);
-    let summary = if is_new { format!("published {id}") } else { format!("already published: {id}") };
-    print_write_result(&response.body, &summary, out)?;
-    Ok(Exit::Success)
+    let CreateOutcome::Published(receipt) = outcome else {
+        return Err(api.unexpected("it is a preview instead of a receipt").into());
+    };
+    let verb = if receipt.created { "published" } else { "already published:" };
+    print_receipt(&receipt, &format!("{verb} {}", receipt.id), out)
 }
 
 /// Updates fields of an alert.
 pub(crate) fn update(args: &UpdateArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
-    let mut fields = read_base(args.file.as_ref())?;
+    let mut fields = input::read_object(args.file.as_deref())?;
     fields.extend(args.fields.to_json()?);
     let patch = input::patch(fields, &args.clear, &args.add, &args.remove)?;
     let api = target.connect()?;
     let id = api.alert_id(args.id)?;
-    let response = api.send(Method::PATCH, &format!("/api/v1/alerts/{id}"), Some(&Value::Object(patch)), &[])?;
-    print_write_result(&response.body, &format!("updated {id}"), out)?;
-    Ok(Exit::Success)
+    let body = input::parse_patch(patch, AlertPatch::from_json)?;
+    print_receipt(&api.call(UpdateAlert { id, if_match: IfMatch::default(), body })?, &format!("updated {id}"), out)
 }
 
 /// Replaces an alert with a new alert for a different audience.
 pub(crate) fn readdress(args: &ReaddressArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let api = target.connect()?;
     let id = api.alert_id(args.id)?;
-    let request = json!({"audience": args.to, "tlp": args.tlp, "reason": args.reason});
-    let response = api.send(Method::POST, &format!("/api/v1/alerts/{id}/readdress"), Some(&request), &[])?.body;
-    print_write_result(&response, &format!("{} replaces {id}", text(&response, "id")), out)?;
-    if !list(&response, "left_out").is_empty() {
-        print::warning(&format!("the new alert omits what other members wrote in: {}", text(&response, "left_out")));
+    let body = ReaddressRequest { audience: args.to.clone(), tlp: args.tlp, reason: args.reason.clone() };
+    let result = api.call(ReaddressAlert { id, if_match: IfMatch::default(), body })?;
+    print_warnings(&result.receipt);
+    out.json_or_line(&result, &format!("{} replaces {id} at position {}", result.receipt.id, result.receipt.position))?;
+    if !result.left_out.is_empty() {
+        print::warning(&format!("the new alert omits what other members wrote in: {}", result.left_out.join(", ")));
     }
-    if !list(&response, "already_delivered_to").is_empty() {
-        print::warning(&format!(
-            "already delivered to {}: the old version cannot be recalled",
-            text(&response, "already_delivered_to")
-        ));
+    if !result.already_delivered_to.is_empty() {
+        let members = print::flat(&result.already_delivered_to);
+        print::warning(&format!("already delivered to {members}: the old version cannot be recalled"));
     }
     Ok(Exit::Success)
-}
-
-fn read_base(file: Option<&PathBuf>) -> anyhow::Result<Map<String, Value>> {
-    file.map_or_else(|| Ok(Map::new()), |path| input::read_object(path))
 }
 
 fn check_required_fields(alert: &Map<String, Value>) -> anyhow::Result<()> {

@@ -1,12 +1,13 @@
 //! `vatra alert reach`: delivery state of an alert and reachability of each node.
 
 use clap::Args;
-use serde_json::Value;
-use vatra_model::RecordPrefix;
+use vatra_api_types::routes::ReadAlertReach;
+use vatra_api_types::{Delivery, MemberReach, NodeReach, Reachability};
+use vatra_model::{RecordPrefix, WallMs};
 
 use crate::cli::exit::Exit;
 use crate::cli::print::{self, Printer, health};
-use crate::cli::status::{format_time, text};
+use crate::cli::status::format_time;
 use crate::cli::target::Target;
 
 #[derive(Debug, Args)]
@@ -18,14 +19,13 @@ pub(crate) struct ReachArgs {
 /// Prints which members and nodes have received an alert.
 pub(crate) fn reach(args: &ReachArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let api = target.connect()?;
-    let response = api.get(&format!("/api/v1/alerts/{}/reach", api.alert_id(args.id)?))?;
+    let reach = api.call(ReadAlertReach { id: api.alert_id(args.id)? })?;
     if out.is_json() {
-        out.json(&response)?;
+        out.json(&reach)?;
         return Ok(Exit::Success);
     }
-    let (relays, members): (Vec<&Value>, Vec<&Value>) =
-        list(&response, "members").iter().partition(|member| member["reads"] == false);
-    let delivered = members.iter().filter(|member| member["holds"] == true).count();
+    let (members, relays): (Vec<_>, Vec<_>) = reach.members.iter().partition(|member| member.reads);
+    let delivered = members.iter().filter(|member| member.holds).count();
     let heading = format!("delivered to {delivered} of {} members", members.len());
     out.line(&health(delivered == members.len(), &heading))?;
     out.table(
@@ -33,84 +33,87 @@ pub(crate) fn reach(args: &ReachArgs, target: &Target, out: &mut Printer) -> any
         members.into_iter().flat_map(rows).collect(),
     )?;
     if !relays.is_empty() {
-        let codes: Vec<String> = relays.iter().map(|member| text(member, "member")).collect();
+        let codes: Vec<String> = relays.iter().map(|member| member.member.to_string()).collect();
         out.line(&print::sanitize(&format!("relayed encrypted by: {}", codes.join(", "))))?;
     }
     Ok(Exit::Success)
 }
 
 /// Returns one table row for each node of a member.
-fn rows(member: &Value) -> Vec<Vec<String>> {
-    let code = text(member, "member");
-    let nodes = list(member, "delivery");
-    if nodes.is_empty() {
-        let state = if member["holds"] == true { "delivered" } else { "unknown" };
-        return vec![vec![code, "no known node".to_owned(), state.to_owned(), "-".to_owned(), last_seen(member)]];
+fn rows(member: &MemberReach) -> Vec<Vec<String>> {
+    let code = member.member.to_string();
+    if member.delivery.is_empty() {
+        let state = if member.holds { "delivered" } else { "unknown" };
+        return vec![vec![code, "no known node".into(), state.into(), "-".into(), last_seen(member.heard_at)]];
     }
-    let row = |node: &Value| {
-        vec![code.clone(), text(node, "name"), delivery_state(node), reachability(node), last_seen(node)]
+    let row = |node: &NodeReach| {
+        vec![code.clone(), node.name.clone(), delivery_state(node), reachability(node), last_seen(node.heard_at)]
     };
-    nodes.iter().map(row).collect()
+    member.delivery.iter().map(row).collect()
 }
 
 /// Describes the delivery state of the alert at one node.
-fn delivery_state(node: &Value) -> String {
-    let missing = match node.get("missing").and_then(Value::as_u64) {
+fn delivery_state(node: &NodeReach) -> String {
+    let missing = match node.missing {
         None | Some(0) => String::new(),
         Some(1) => ": 1 entry missing".to_owned(),
         Some(missing) => format!(": {missing} entries missing"),
     };
-    match text(node, "state").as_str() {
-        "holds" => "delivered".to_owned(),
-        "behind" => format!("pending{missing}"),
-        _ if missing.is_empty() => "unknown".to_owned(),
-        _ => format!("not delivered when last seen{missing}"),
+    match node.state {
+        Delivery::Holds => "delivered".to_owned(),
+        Delivery::Behind => format!("pending{missing}"),
+        Delivery::Unknown if missing.is_empty() => "unknown".to_owned(),
+        Delivery::Unknown => format!("not delivered when last seen{missing}"),
     }
 }
 
-fn reachability(node: &Value) -> String {
-    let label = match text(node, "reachability").as_str() {
-        "own" => return "this node".to_owned(),
-        "linked" => return "linked".to_owned(),
-        "relayed" => return "relayed".to_owned(),
-        "unreachable" => "unreachable",
-        other => return print::sanitize(other),
-    };
-    match node.get("since").and_then(Value::as_str) {
-        Some(since) => format!("{label} since {}", format_time(since)),
-        None => format!("{label} since startup"),
+fn reachability(node: &NodeReach) -> String {
+    match node.reachability {
+        Reachability::Own => "this node".to_owned(),
+        Reachability::Linked => "linked".to_owned(),
+        Reachability::Relayed => "relayed".to_owned(),
+        Reachability::Unreachable => {
+            format!("unreachable since {}", node.since.map_or_else(|| "startup".to_owned(), format_time))
+        }
     }
 }
 
-fn last_seen(value: &Value) -> String {
-    value.get("heard_at").and_then(Value::as_str).map_or_else(|| "never".to_owned(), format_time)
-}
-
-fn list<'a>(value: &'a Value, field: &str) -> &'a [Value] {
-    value.get(field).and_then(Value::as_array).map_or(&[], Vec::as_slice)
+fn last_seen(heard_at: Option<WallMs>) -> String {
+    heard_at.map_or_else(|| "never".to_owned(), format_time)
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use vatra_model::NodeKey;
 
     use super::*;
 
     #[test]
     fn rows_show_delivery_and_reachability_per_node() {
-        let at = "2026-11-24T02:30:05.123Z";
-        let node = |state: &str, missing: Value, reachability: &str, at: Value| {
-            json!({
-                "name": "n", "state": state, "missing": missing, "reachability": reachability,
-                "since": at, "heard_at": at,
-            })
+        let at = WallMs::parse("2026-11-24T02:30:05.123Z");
+        let node = |state, missing, reachability, at| NodeReach {
+            node: NodeKey([0; 32]),
+            name: "n".to_owned(),
+            state,
+            missing,
+            reachability,
+            since: at,
+            heard_at: at,
         };
-        let member = json!({"member": "LT", "holds": true, "delivery": [
-            node("holds", json!(0), "own", json!(at)),
-            node("behind", json!(1), "relayed", json!(at)),
-            node("unknown", json!(3), "unreachable", json!(at)),
-            node("unknown", Value::Null, "unreachable", Value::Null),
-        ]});
+        let delivery = vec![
+            node(Delivery::Holds, Some(0), Reachability::Own, at),
+            node(Delivery::Behind, Some(1), Reachability::Relayed, at),
+            node(Delivery::Unknown, Some(3), Reachability::Unreachable, at),
+            node(Delivery::Unknown, None, Reachability::Unreachable, None),
+        ];
+        let member = MemberReach {
+            member: "LT".parse().unwrap(),
+            reads: true,
+            holds: true,
+            nodes: Vec::new(),
+            heard_at: None,
+            delivery,
+        };
         let rows: Vec<String> = rows(&member).into_iter().map(|row| row.join(" | ")).collect();
         assert_eq!(
             rows,
@@ -122,7 +125,7 @@ mod tests {
                 "LT | n | unknown | unreachable since startup | never",
             ]
         );
-        let unknown = json!({"member": "PL", "holds": false, "nodes": [], "heard_at": null});
+        let unknown = MemberReach { member: "PL".parse().unwrap(), holds: false, delivery: Vec::new(), ..member };
         assert_eq!(super::rows(&unknown), [["PL", "no known node", "unknown", "-", "never"].map(str::to_owned)]);
     }
 }

@@ -4,19 +4,24 @@ use std::collections::BTreeSet;
 
 use clap::Args;
 use clap::builder::PossibleValuesParser;
-use serde_json::{Value, json};
+use vatra_api_types::routes::{ListAlerts, ReadAlert, ReadAlertHistory, ReadAlertIndicators};
+use vatra_api_types::{
+    AlertListItem, CursorText, Filters, HistoryItem, HistoryOp, ListParameters, PageLimit, PageResponse, Since,
+};
+use vatra_client::Error;
+use vatra_model::schema::alert_elements::TimelineEntry;
 use vatra_model::schema::enums::{AlertStatus, Sector, Severity};
-use vatra_model::{MemberCode, RecordPrefix};
+use vatra_model::schema::response_elements::Acknowledgement;
+use vatra_model::{MemberCode, Position, RecordPrefix};
 
 use super::view;
-use crate::cli::api::{Api, next_page, query};
+use crate::cli::api::{Api, join_pages};
 use crate::cli::exit::Exit;
 use crate::cli::fields::enum_parser;
 use crate::cli::input;
 use crate::cli::print::{self, Printer};
-use crate::cli::status::{effective_status, text};
 use crate::cli::target::Target;
-use crate::cli::tlp::{self, labelled};
+use crate::cli::tlp;
 
 /// Maximum number of alerts per list request.
 const PAGE_ITEMS_MAX: usize = 200;
@@ -46,7 +51,7 @@ pub(crate) struct ListArgs {
     status: Option<String>,
     /// List only alerts received or changed since a duration ago (8h), a time (2026-12-17T22:00) or a stream position.
     #[arg(long, value_name = "TIME", value_parser = parse_since)]
-    since: Option<String>,
+    since: Option<Since>,
     /// List only alerts whose title or body contains this text.
     #[arg(long)]
     text: Option<String>,
@@ -79,178 +84,159 @@ pub(crate) struct ShowArgs {
 /// Lists alerts, up to `--limit`.
 pub(crate) fn list(args: &ListArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let api = target.connect()?;
-    let (items, next, total) =
-        if args.gravest { fetch_by_severity(args, &api)? } else { fetch_pages(args, &api, args.severity, args.limit)? };
+    let limit = args.limit as usize;
+    let page =
+        if args.gravest { fetch_by_severity(args, &api)? } else { fetch_pages(args, &api, args.severity, limit)? };
     if out.is_json() {
-        out.json(&json!({"items": items, "next": next, "total": total}))?;
+        out.json(&page)?;
         return Ok(Exit::Success);
     }
-    let rows = items.iter().map(|alert| {
-        let title = print::truncate(&labelled(alert, &text(alert, "title")), TITLE_CHARS_MAX);
-        let received = view::short_minutes(&text(alert, "received_at"));
-        let id = text(alert, "id").chars().take(ID_DIGITS).collect();
-        vec![id, owners(alert), text(alert, "severity"), effective_status(alert), received, title]
-    });
-    out.table(&["id", "owner", "severity", "status", "received", "title"], rows.collect())?;
-    let total = total.as_u64().filter(|total| *total >= items.len() as u64);
-    let of_total = total.map_or_else(String::new, |total| format!(" of {total}"));
-    print::note(&format!("{}{of_total} alerts", items.len()));
-    if let Some(cursor) = next {
+    out.table(&["id", "owner", "severity", "status", "received", "title"], page.items.iter().map(row).collect())?;
+    // The total of a search covers only the alerts that its last page scanned.
+    let of_total = if page.total >= page.items.len() as u64 { format!(" of {}", page.total) } else { String::new() };
+    print::note(&format!("{}{of_total} alerts", page.items.len()));
+    if let Some(cursor) = page.next {
         print::note(&format!("for the next page, add --after {cursor}"));
     }
     Ok(Exit::Success)
 }
 
-/// Formats the owner and the number of its other alerts about the same item, such as `UA +2`.
-fn owners(alert: &Value) -> String {
-    match alert.get("same_item").and_then(Value::as_array).map_or(0, Vec::len) {
-        0 => text(alert, "owner"),
-        others => format!("{} +{others}", text(alert, "owner")),
-    }
+/// Formats an alert. Its owner is followed by the number of other alerts about the same item, such as `UA +2`.
+fn row(item: &AlertListItem) -> Vec<String> {
+    let AlertListItem { alert, same_item } = item;
+    vec![
+        alert.id.to_string().chars().take(ID_DIGITS).collect(),
+        if same_item.is_empty() { alert.owner.to_string() } else { format!("{} +{}", alert.owner, same_item.len()) },
+        alert.severity.to_string(),
+        view::effective_status(alert).to_owned(),
+        view::short_minutes(alert.received_at),
+        print::truncate(&tlp::alert_title(alert), TITLE_CHARS_MAX),
+    ]
 }
 
-/// Parses `--since` into the stream position or timestamp that the API expects.
-fn parse_since(text: &str) -> Result<String, String> {
-    match text.parse::<u64>() {
-        Ok(position) => Ok(position.to_string()),
-        Err(_) => input::past(text).map(|time| time.to_string()),
-    }
+fn parse_since(text: &str) -> Result<Since, String> {
+    text.parse().map(|position| Since::Position(Position(position))).or_else(|_| input::past(text).map(Since::Time))
 }
 
 /// Like `fetch_pages`, but queries each severity in descending order. Never returns a cursor.
-fn fetch_by_severity(args: &ListArgs, api: &Api) -> anyhow::Result<(Vec<Value>, Option<String>, Value)> {
-    let (mut items, mut total) = (Vec::new(), 0);
+fn fetch_by_severity(args: &ListArgs, api: &Api) -> Result<PageResponse<AlertListItem>, Error> {
+    let (mut items, mut total, limit) = (Vec::new(), 0, args.limit as usize);
     for severity in Severity::ALL.iter().rev() {
         // Keep querying after the limit is reached, because the remaining severities count towards the total.
-        let rest = args.limit.saturating_sub(u32::try_from(items.len())?).max(1);
-        let (alerts, _, matching) = fetch_pages(args, api, Some(*severity), rest)?;
-        total += matching.as_u64().unwrap_or_default();
-        items.extend(alerts);
+        let page = fetch_pages(args, api, Some(*severity), limit.saturating_sub(items.len()).max(1))?;
+        total += page.total;
+        items.extend(page.items);
     }
-    items.truncate(args.limit as usize);
-    Ok((items, None, total.into()))
+    items.truncate(limit);
+    Ok(PageResponse { items, next: None, total })
 }
 
-/// Fetches pages until `limit` or the end of the list. Returns the items, the next cursor and the total.
-///
-/// A search scans a bounded number of alerts per page. A page can therefore be empty and still have a cursor, and its
-/// total covers only the alerts scanned.
+/// Fetches pages until `limit` or the end of the list.
 fn fetch_pages(
     args: &ListArgs,
     api: &Api,
     severity: Option<Severity>,
-    limit: u32,
-) -> anyhow::Result<(Vec<Value>, Option<String>, Value)> {
-    let limit = limit as usize;
-    let mut items = Vec::new();
-    let mut next = args.after.clone();
-    let mut total = Value::Null;
-    loop {
-        let page_items = (limit - items.len()).min(PAGE_ITEMS_MAX);
-        let mut parameters = vec![
-            ("severity", severity.map(|word| word.to_string())),
-            ("sector", args.sector.map(|word| word.to_string())),
-            ("owner", args.owner.map(|owner| owner.to_string())),
-            ("status", args.status.clone()),
-            ("since", args.since.clone()),
-            ("text", args.text.clone()),
-            ("grouped", (!args.each).then(|| "true".to_owned())),
-            ("limit", Some(page_items.to_string())),
-            ("cursor", next.clone()),
-        ];
-        parameters.extend(args.filters.iter().map(|(name, value)| (name.as_str(), Some(value.clone()))));
-        let mut page = api.get(&format!("/api/v1/alerts{}", query(&parameters)))?;
-        let Some(Value::Array(alerts)) = page.get_mut("items").map(Value::take) else {
-            return Err(api.unexpected("list has no `items` field".to_owned()).into());
-        };
-        items.extend(alerts.into_iter().take(page_items));
-        // Stop if the cursor does not advance, which would otherwise loop forever.
-        let has_advanced = next_page(&page) != next;
-        next = next_page(&page);
-        total = page.get_mut("total").map_or(total, Value::take);
-        if next.is_none() || !has_advanced || items.len() >= limit {
-            return Ok((items, next, total));
-        }
-    }
+    limit: usize,
+) -> Result<PageResponse<AlertListItem>, Error> {
+    let options = [
+        ("severity", severity.map(|word| word.to_string())),
+        ("sector", args.sector.map(|word| word.to_string())),
+        ("owner", args.owner.map(|owner| owner.to_string())),
+        ("status", args.status.clone()),
+        ("text", args.text.clone()),
+    ];
+    let given = options.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?)));
+    let filters = Filters(given.chain(args.filters.iter().cloned()).collect());
+    let query = ListParameters { since: args.since, grouped: !args.each, filters, ..ListParameters::default() };
+    join_pages(args.after.clone().map(CursorText), limit, |cursor, wanted| {
+        let limit = Some(PageLimit(wanted.min(PAGE_ITEMS_MAX)));
+        api.call(ListAlerts { query: ListParameters { limit, cursor, ..query.clone() } })
+    })
 }
 
 /// Prints an alert, or its change history with `--history`.
 pub(crate) fn show(args: &ShowArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let api = target.connect()?;
-    let suffix = if args.history { "/history" } else { "" };
     let id = api.alert_id(args.id)?;
-    let mut response = api.get(&format!("/api/v1/alerts/{id}{suffix}"))?;
-    if out.is_json() {
-        out.json(&response)?;
-    } else if args.history {
-        // Labels only rise, so the current label covers the whole history.
-        out.line(&tlp::heading(tlp::of(&api.get(&format!("/api/v1/alerts/{id}"))?)))?;
-        out.table(&["time", "member", "token", "section", "change"], history_rows(&response))?;
-    } else {
-        if view::has_many_indicators(&response) {
-            // The view may contain few or none of the indicators, so fetch the first page separately.
-            let path = format!("/api/v1/alerts/{id}/indicators?limit={}", view::INDICATORS_SHOWN);
-            response["indicators"] = api.get(&path)?["items"].take();
+    let history = || api.call(ReadAlertHistory { id, limit: None, cursor: None });
+    match (args.history, out.is_json()) {
+        (true, true) => out.json(&history()?)?,
+        (false, true) => out.json(&api.call(ReadAlert { id })?)?,
+        (true, false) => {
+            let rows = history()?.items.iter().map(history_row).collect();
+            // Labels only rise, so the current label covers the whole history.
+            out.line(&tlp::heading(api.call(ReadAlert { id })?.alert.tlp))?;
+            out.table(&["time", "member", "token", "section", "change"], rows)?;
         }
-        view::print(&response, out)?;
+        (false, false) => {
+            let mut alert = api.call(ReadAlert { id })?.alert;
+            if view::has_many_indicators(&alert) {
+                // The view may contain few or none of the indicators, so fetch the first page separately.
+                let limit = Some(PageLimit(view::INDICATORS_SHOWN));
+                alert.view.indicators = api.call(ReadAlertIndicators { id, limit, cursor: None })?.items;
+            }
+            view::print(&alert, out)?;
+        }
     }
     Ok(Exit::Success)
 }
 
-fn history_rows(response: &Value) -> Vec<Vec<String>> {
-    let items = response.get("items").and_then(Value::as_array).map_or(&[][..], Vec::as_slice);
-    let row = |item: &Value| {
-        let ops = item.get("ops").and_then(Value::as_array).map_or(&[][..], Vec::as_slice);
-        let ops: Vec<String> = ops.iter().map(format_op).collect();
-        let change = print::truncate(&ops.join("; "), OPS_CHARS_MAX);
-        vec![view::minutes(&text(item, "at")), text(item, "member"), attribution(item), text(item, "section"), change]
-    };
-    items.iter().map(row).collect()
+fn history_row(item: &HistoryItem) -> Vec<String> {
+    let change = print::truncate(&Vec::from_iter(item.ops.iter().map(format_op)).join("; "), OPS_CHARS_MAX);
+    vec![view::minutes(item.at), item.member.to_string(), attribution(item), item.section.clone(), change]
 }
 
 /// Formats the token behind a change, followed by the unverified names that its request supplied: `desk as "Olena"`.
-fn attribution(item: &Value) -> String {
-    let token = text(item, "token");
-    let supplied_name = |op: &Value| {
-        let key = match op["field"].as_str()? {
-            "timeline" => "author",
-            "acknowledged" => "by",
-            _ => return None,
-        };
-        let value: Value = serde_json::from_str(op["value"].as_str()?).ok()?;
-        value[key].as_str().filter(|name| *name != token).map(|name| format!("\"{name}\""))
-    };
-    let names: BTreeSet<String> = item["ops"].as_array().into_iter().flatten().filter_map(supplied_name).collect();
+fn attribution(item: &HistoryItem) -> String {
+    let token = item.token.as_deref().unwrap_or("-");
+    let names = item.ops.iter().filter_map(supplied_name).filter(|name| name != token);
+    let names: BTreeSet<String> = names.map(|name| format!("\"{name}\"")).collect();
     if names.is_empty() {
-        return token;
+        return token.to_owned();
     }
     format!("{token} as {}", print::truncate(&Vec::from_iter(names).join(", "), NAMES_CHARS_MAX))
 }
 
+/// Returns the person named in a timeline entry or an acknowledgement, which an operation stores as JSON text.
+fn supplied_name(op: &HistoryOp) -> Option<String> {
+    let (HistoryOp::Set { field, value } | HistoryOp::Add { field, value, .. }) = op else { return None };
+    match field.as_str() {
+        "timeline" => serde_json::from_str::<TimelineEntry>(value.as_str()?).ok()?.author,
+        "acknowledged" => Some(serde_json::from_str::<Acknowledgement>(value.as_str()?).ok()?.by),
+        _ => None,
+    }
+}
+
 /// Formats one operation of a change, such as `set title = x`, `add countries UA` or `remove countries UA`.
-fn format_op(op: &Value) -> String {
-    let field = text(op, "field");
-    match text(op, "op").as_str() {
-        "set" => format!("set {field} = {}", text(op, "value")),
+fn format_op(op: &HistoryOp) -> String {
+    match op {
+        HistoryOp::Set { field, value } if value.is_null() => format!("set {field} = -"),
+        HistoryOp::Set { field, value } => format!("set {field} = {}", print::flat(value)),
         // The key of a timeline entry is a hash. Show its content instead.
-        "add" if field == "timeline" => format!("add {field} {}", text(op, "value")),
-        verb @ ("add" | "remove") => format!("{verb} {field} {}", text(op, "key")),
-        _ => "unknown operation".to_owned(),
+        HistoryOp::Add { field, value, .. } if field == "timeline" => format!("add {field} {}", print::flat(value)),
+        HistoryOp::Add { field, key, .. } => format!("add {field} {key}"),
+        HistoryOp::Remove { field, key } => format!("remove {field} {key}"),
+        HistoryOp::Unknown => "unknown operation".to_owned(),
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+    use vatra_model::change::Source;
+    use vatra_model::{ChangeId, LogId, NodeKey};
+
     use super::*;
 
     #[test]
     fn history_shows_author_and_operations() {
         let item = json!({"at": "2026-11-24T02:30:00.000Z", "member": "LT", "token": "desk", "section": "response(LT)",
-            "ops": [
+            "change": ChangeId([0; _]), "position": 1, "received_at": "2026-11-24T02:30:00.000Z", "node": NodeKey([0; _]),
+            "source": Source::default(), "log": LogId([0; _]), "seq": 1, "action": "edit", "ops": [
             {"op": "set", "field": "note", "value": "n"}, {"op": "add", "field": "advisories", "key": "u", "value": {}},
             {"op": "remove", "field": "advisories", "key": "v"}, {"op": "unknown"}]});
         let ops = "set note = n; add advisories u; remove advisories v; unknown operation";
         let expected = ["2026-11-24 02:30", "LT", "desk", "response(LT)", ops].map(str::to_owned).to_vec();
-        assert_eq!(history_rows(&json!({"items": [item]})), [expected]);
+        assert_eq!(history_row(&serde_json::from_value(item).unwrap()), expected);
     }
 }

@@ -4,11 +4,12 @@ use std::path::PathBuf;
 
 use clap::Args;
 use serde_json::{Map, Value, json};
-use ureq::http::Method;
+use vatra_api_types::routes::RespondToAlert;
 use vatra_model::RecordPrefix;
+use vatra_model::draft::ResponseDraft;
 use vatra_model::schema::enums::{Agreement, Assessment, Assistance, Outlook, Sector};
 
-use super::print_write_result;
+use super::print_receipt;
 use crate::cli::exit::Exit;
 use crate::cli::fields::{enum_parser, insert, json_object, url_or_object};
 use crate::cli::input;
@@ -75,16 +76,12 @@ pub(crate) fn run(args: &RespondArgs, target: &Target, out: &mut Printer) -> any
     let patch = build_patch(args)?;
     let api = target.connect()?;
     let id = api.alert_id(args.id)?;
-    let response = api.send(Method::PUT, &format!("/api/v1/alerts/{id}/response"), Some(&Value::Object(patch)), &[])?;
-    print_write_result(&response.body, &format!("responded to {id}"), out)?;
-    Ok(Exit::Success)
+    let body = input::parse_draft(patch, ResponseDraft::from_json)?;
+    print_receipt(&api.call(RespondToAlert { id, body })?, &format!("responded to {id}"), out)
 }
 
 fn build_patch(args: &RespondArgs) -> anyhow::Result<Map<String, Value>> {
-    let mut fields = match &args.file {
-        Some(path) => input::read_object(path)?,
-        None => Map::new(),
-    };
+    let mut fields = input::read_object(args.file.as_deref())?;
     let now = input::now();
     insert(&mut fields, "seen_at", args.seen.then(|| json!(now)));
     insert(&mut fields, "acknowledged", args.acknowledge.as_ref().map(|by| json!({"by": by, "at": now})));

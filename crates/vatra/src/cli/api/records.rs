@@ -1,13 +1,12 @@
 //! Resolution of record ID prefixes to full IDs.
 
-use anyhow::{bail, ensure};
-use serde_json::Value;
+use anyhow::bail;
+use vatra_api_types::routes::{ListAlerts, ListContacts};
+use vatra_api_types::{Filters, ListParameters, PageLimit};
 use vatra_model::{RecordId, RecordPrefix};
 
-use super::{Api, query};
-use crate::cli::print;
-use crate::cli::status::text;
-use crate::cli::tlp::labelled;
+use super::Api;
+use crate::cli::{print, tlp};
 
 /// Maximum number of candidates listed for an ambiguous prefix.
 const CANDIDATES_MAX: usize = 5;
@@ -16,41 +15,40 @@ const TITLE_CHARS_MAX: usize = 60;
 
 impl Api {
     /// Resolves an ID prefix to an alert ID, searching the operational and exercise realms.
-    pub(crate) fn alert_id(&self, id: RecordPrefix) -> anyhow::Result<RecordId> {
-        self.record_id("alert", ("realm", "ops,exercise"), id)
+    pub(crate) fn alert_id(&self, prefix: RecordPrefix) -> anyhow::Result<RecordId> {
+        if let Some(id) = prefix.full_id() {
+            return Ok(id);
+        }
+        let page = self.call(ListAlerts { query: search(prefix, Filters::default().with("realm", "ops,exercise")) })?;
+        let candidates = page.items.iter().map(|item| (item.alert.id, tlp::alert_title(&item.alert)));
+        only_match("alert", prefix, &Vec::from_iter(candidates))
     }
 
     /// Resolves an ID prefix to a contact ID, including expired and removed contacts.
-    pub(crate) fn contact_id(&self, id: RecordPrefix) -> anyhow::Result<RecordId> {
-        self.record_id("contact", ("status", "active,expired,left"), id)
-    }
-
-    fn record_id(&self, kind: &str, (filter, any): (&str, &str), id: RecordPrefix) -> anyhow::Result<RecordId> {
-        if let Some(id) = id.full_id() {
+    pub(crate) fn contact_id(&self, prefix: RecordPrefix) -> anyhow::Result<RecordId> {
+        if let Some(id) = prefix.full_id() {
             return Ok(id);
         }
-        let parameters = query(&[
-            ("id", Some(id.to_string())),
-            (filter, Some(any.to_owned())),
-            ("limit", Some(CANDIDATES_MAX.to_string())),
-        ]);
-        let page = self.get(&format!("/api/v1/{kind}s{parameters}"))?;
-        let candidates = page["items"].as_array().map_or(&[][..], Vec::as_slice);
-        let Some(first) = candidates.first() else { bail!("no {kind} matches ID {id} on this node") };
-        ensure!(
-            candidates.len() == 1,
-            "ID {id} is ambiguous; use the full ID of one of these {kind}s:{}",
-            format_candidates(candidates)
-        );
-        text(first, "id").parse().map_err(|_| self.unexpected("record has no valid ID".to_owned()).into())
+        let query = search(prefix, Filters::default().with("status", "active,expired,left"));
+        let page = self.call(ListContacts { query })?;
+        let candidates = page.items.iter().map(|contact| (contact.id, tlp::contact_name(contact)));
+        only_match("contact", prefix, &Vec::from_iter(candidates))
     }
 }
 
-/// Formats one line per record, with its ID and its title or name.
-fn format_candidates(records: &[Value]) -> String {
-    let line = |record: &Value| {
-        let name = ["title", "name"].into_iter().find_map(|field| record[field].as_str()).unwrap_or_default();
-        format!("\n  {}  {}", text(record, "id"), print::truncate(&labelled(record, name), TITLE_CHARS_MAX))
-    };
-    records.iter().map(line).collect()
+fn search(prefix: RecordPrefix, filters: Filters) -> ListParameters {
+    ListParameters { id: Some(prefix), limit: Some(PageLimit(CANDIDATES_MAX)), filters, ..ListParameters::default() }
+}
+
+/// Returns the ID of the only candidate. If there are several, the error lists their IDs and titles.
+fn only_match(kind: &str, prefix: RecordPrefix, candidates: &[(RecordId, String)]) -> anyhow::Result<RecordId> {
+    match candidates {
+        [] => bail!("no {kind} matches ID {prefix} on this node"),
+        [(id, _)] => Ok(*id),
+        _ => {
+            let lines =
+                candidates.iter().map(|(id, title)| format!("\n  {id}  {}", print::truncate(title, TITLE_CHARS_MAX)));
+            bail!("ID {prefix} is ambiguous; use the full ID of one of these {kind}s:{}", String::from_iter(lines))
+        }
+    }
 }

@@ -3,15 +3,15 @@
 use std::fs;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use anyhow::Context as _;
 use clap::Args;
 use rustls::crypto::ring;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::sign::CertifiedKey;
-use ureq::http::uri::Authority;
-use ureq::tls::{Certificate, ClientCert, PrivateKey, RootCerts, TlsConfig};
+use rustls::{ClientConfig, RootCertStore};
+use vatra_client::reqwest::Url;
 use vatra_node::privileges::as_owner;
 
 use crate::cli::exit::usage;
@@ -35,25 +35,35 @@ impl TlsArgs {
     ///
     /// URLs read from a node directory are exempt, because only lab nodes have such an address there.
     pub(crate) fn check(&self, url: &str, is_from_node_dir: bool) -> anyhow::Result<()> {
-        let address = url.trim().strip_prefix("http://").and_then(|rest| rest.parse::<Authority>().ok());
+        let address = Url::parse(url).ok().filter(|url| url.scheme() == "http");
         let Some(address) = address.filter(|_| !self.plain && !is_from_node_dir) else { return Ok(()) };
-        let host = address.host().trim_matches(['[', ']']);
+        let host = address.host_str().unwrap_or_default().trim_matches(['[', ']']);
         if host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback()) {
             return Ok(());
         }
         Err(usage(format!("{url}: the token would be sent unencrypted; use https://, or pass --plain in a test lab")))
     }
 
-    /// Builds the TLS configuration of the HTTP client.
-    pub(super) fn config(&self) -> anyhow::Result<TlsConfig> {
-        let trusted = match &self.ca {
+    /// Builds the TLS configuration for `url`. Returns `None` if the URL does not use TLS.
+    pub(super) fn config(&self, url: &str) -> anyhow::Result<Option<ClientConfig>> {
+        if !Url::parse(url).is_ok_and(|url| url.scheme() == "https") {
+            return Ok(None);
+        }
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(match &self.ca {
             Some(file) => certificates("--ca", file)?,
             // Ignore unreadable system certificates. If the node needs one of them, the handshake reports the failure.
             None => rustls_native_certs::load_native_certs().certs,
-        };
-        let trusted: Vec<_> = trusted.iter().map(|der| Certificate::from_der(der).to_owned()).collect();
-        let client_cert = self.cert.as_deref().map(client_certificate).transpose()?;
-        Ok(TlsConfig::builder().root_certs(RootCerts::new_with_certs(&trusted)).client_cert(client_cert).build())
+        });
+        let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+            .with_safe_default_protocol_versions()?
+            .with_root_certificates(roots);
+        let Some(file) = &self.cert else { return Ok(Some(builder.with_no_client_auth())) };
+        let chain = certificates("--cert", file)?;
+        let invalid = |reason: String| usage(format!("--cert {}: {reason}", file.display()));
+        let key = PrivateKeyDer::from_pem_slice(&as_owner(file, || fs::read(file))?)
+            .map_err(|error| invalid(format!("no PEM private key found: {error}")))?;
+        builder.with_client_auth_cert(chain, key).map(Some).map_err(|error| invalid(error.to_string()))
     }
 }
 
@@ -64,18 +74,4 @@ fn certificates(option: &str, file: &Path) -> anyhow::Result<Vec<CertificateDer<
         return Err(usage(format!("{option} {}: no PEM certificate found", file.display())));
     }
     Ok(found)
-}
-
-fn client_certificate(file: &Path) -> anyhow::Result<ClientCert> {
-    let chain = certificates("--cert", file)?;
-    let invalid = |reason: String| usage(format!("--cert {}: {reason}", file.display()));
-    let pem = as_owner(file, || fs::read(file))?;
-    let key =
-        PrivateKeyDer::from_pem_slice(&pem).map_err(|error| invalid(format!("no PEM private key found: {error}")))?;
-    // Check that the key matches the certificate, because the HTTP client assumes that it does.
-    CertifiedKey::from_der(chain.clone(), key, &ring::default_provider())
-        .map_err(|error| invalid(error.to_string()))?;
-    let chain: Vec<_> = chain.iter().map(|der| Certificate::from_der(der).to_owned()).collect();
-    let key = PrivateKey::from_pem(&pem).map_err(|error| invalid(error.to_string()))?;
-    Ok(ClientCert::new_with_certs(&chain, key))
 }

@@ -6,7 +6,10 @@ use anyhow::Context;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde_json::json;
 use sha2::{Digest, Sha256};
+use vatra_api_types::ReceiptFile;
+use vatra_api_types::routes::{ExportBundle, ReadCharter};
 use vatra_bundle::{RECEIPT_BYTES_MAX, ReceiptError};
+use vatra_client::blocking::{Reader, wait};
 use vatra_model::MemberCode;
 use vatra_node::privileges::as_owner;
 use vatra_seal::SealedWriter;
@@ -14,11 +17,10 @@ use vatra_seal::SealedWriter;
 use super::ExportArgs;
 use super::files::{AtomicFile, with_suffix};
 use super::summary::Summary;
-use crate::cli::api::{Api, query};
+use crate::cli::api::Api;
 use crate::cli::exit::{Exit, usage};
 use crate::cli::input::{open, read_bounded};
 use crate::cli::print::{self, Printer};
-use crate::cli::status::{list, text};
 use crate::cli::target::Target;
 
 /// Size of the copy buffer in bytes.
@@ -36,16 +38,16 @@ pub(super) fn run(args: &ExportArgs, target: &Target, out: &mut Printer) -> anyh
         anyhow::bail!("--since {}: {} (the file is empty)", path.display(), ReceiptError::NotAReceipt);
     }
     let api = target.connect()?;
-    let path = format!("/api/v1/bundle/export{}", query(&[("for", args.receiver.map(|code| code.to_string()))]));
-    let mut response = api.post_file(&path, "application/vnd.vatra.receipt", since)?;
+    let request = ExportBundle { r#for: args.receiver, since: since.map(|bytes| ReceiptFile(bytes.into())) };
+    let mut response = Reader::from(wait(api.download(request))?);
     let mut file = AtomicFile::create(&args.file)?;
     let sealed = args.to.map(|member| seal(&api, member, &mut response, &mut file)).transpose()?;
     if sealed.is_none() {
-        copy(&api, &mut response, &mut file)?;
+        copy(&mut response, &mut file)?;
     }
     file.flush()?;
     let part = || open(&with_suffix(&args.file, ".part")).with_context(|| file_name.to_string());
-    let sha256 = copy(&api, &mut part()?, &mut io::sink())?;
+    let sha256 = copy(&mut part()?, &mut io::sink())?;
     let summary = match sealed {
         Some(summary) => summary,
         // Read the file back, so that a bad copy is detected here and not at the receiver.
@@ -72,12 +74,12 @@ pub(super) fn run(args: &ExportArgs, target: &Target, out: &mut Printer) -> anyh
 
 /// Verifies the bundle in `response` while encrypting it into `file`, so that no plaintext reaches the storage medium.
 fn seal(api: &Api, member: MemberCode, response: impl Read, file: impl Write) -> anyhow::Result<Summary> {
-    let charter = api.get("/api/v1/charter")?;
-    let recipient = list(&charter, "members").iter().find(|recipient| recipient["code"] == member.as_str());
+    let charter = api.call(ReadCharter {})?;
+    let recipient = charter.members.iter().find(|recipient| recipient.code == member);
     let recipient = recipient.with_context(|| format!("--to {member}: no such member in the charter"))?;
     let [mut key, mut founding, mut random] = [[0; 32]; 3];
-    hex::decode_to_slice(text(recipient, "sealing_key"), &mut key)?;
-    hex::decode_to_slice(text(&charter, "founding_hash"), &mut founding)?;
+    hex::decode_to_slice(&recipient.sealing_key, &mut key)?;
+    hex::decode_to_slice(&charter.founding_hash, &mut founding)?;
     getrandom::fill(&mut random).context("failed to generate random bytes")?;
     let mut sealed = SealedWriter::new(file, &key, &founding, &random)?;
     let summary = Summary::read(BufReader::new(Tee(response, &mut sealed)), None)?;
@@ -96,12 +98,15 @@ impl<R: Read, W: Write> Read for Tee<R, W> {
 }
 
 /// Copies `response` to `file` and returns the SHA-256 hash of the data.
-fn copy(api: &Api, response: &mut impl Read, file: &mut impl Write) -> anyhow::Result<[u8; 32]> {
+fn copy(response: &mut impl Read, file: &mut impl Write) -> anyhow::Result<[u8; 32]> {
     let bar = progress_spinner();
     let mut sha256 = Sha256::new();
     let mut buffer = vec![0; COPY_BYTES];
     loop {
-        let count = response.read(&mut buffer).map_err(|error| api.interrupted(&error))?;
+        // Unwrap the client's error, which determines the exit code.
+        let count = response.read(&mut buffer).map_err(|error| {
+            error.downcast::<vatra_client::Error>().map_or_else(anyhow::Error::new, anyhow::Error::new)
+        })?;
         let Some(bytes) = buffer.get(..count).filter(|bytes| !bytes.is_empty()) else { break };
         file.write_all(bytes)?;
         sha256.update(bytes);

@@ -1,20 +1,21 @@
 //! `vatra bundle import`: uploads a bundle to the node and saves the receipt.
 
 use std::fs;
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::Write;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use anyhow::Context;
-use base64::Engine as _;
-use base64::prelude::BASE64_STANDARD;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
-use serde_json::Value;
+use serde_json::json;
+use vatra_api_types::{BundleImportResult, BundleLine, BundleRejection};
+use vatra_client::blocking::{body_from, wait};
+use vatra_client::{Error, LineStream};
 use vatra_node::privileges::as_owner;
 
 use super::ImportArgs;
 use super::files::{AtomicFile, with_suffix};
-use crate::cli::api::{Api, ApiError, Problem};
+use crate::cli::api::Api;
 use crate::cli::exit::{Exit, usage};
 use crate::cli::input;
 use crate::cli::print::{self, Printer};
@@ -34,24 +35,22 @@ pub(super) fn run(args: &ImportArgs, target: &Target, out: &mut Printer) -> anyh
     check_receipt_path(args, &receipt)?;
     let api = target.connect()?;
     let bar = progress_bar(bytes);
-    let body = bar.wrap_read(file);
-    let response = api.upload("/api/v1/bundle/import", "application/vnd.vatra.bundle", body, bytes)?;
-    let result = read_result(&api, response, &bar)?;
+    let lines = wait(api.import_bundle(body_from(bar.wrap_read(file)), bytes))?;
+    let result = read_result(&api, lines, &bar)?;
     bar.finish_and_clear();
-    let saved = save_receipt(&api, &result, &receipt);
+    let saved = save_receipt(&result.receipt, &receipt);
     print_result(&result, saved.is_ok().then_some(receipt.as_path()), out)?;
-    for reason in result["reasons"].as_array().into_iter().flatten() {
-        let (count, example) = (&reason["entries"], reason["example"].as_str().unwrap_or_default());
-        print::warning(&format!("{count} rejected, for example: {example}"));
+    for BundleRejection { entries, example, .. } in &result.reasons {
+        print::warning(&format!("{entries} rejected, for example: {example}"));
     }
     if let Err(error) = saved {
         print::error(&format!("imported the entries, but failed to write the receipt: {error:#}"));
         print::hint("choose another path with --receipt, or have the sender export with --for and this member's code");
         return Ok(Exit::Partial);
     }
-    match (result["refused"].as_u64(), result["entries"].as_u64()) {
-        (Some(0), _) => Ok(Exit::Success),
-        (rejected, entries) if rejected == entries => Ok(Exit::Failure),
+    match result.refused {
+        0 => Ok(Exit::Success),
+        rejected if rejected == result.entries => Ok(Exit::Failure),
         _ => Ok(Exit::Partial),
     }
 }
@@ -82,49 +81,44 @@ fn is_same_file(one: &Path, other: &Path) -> bool {
 }
 
 /// Reads the node's NDJSON progress reports, updating `bar`, and returns the final result.
-fn read_result(api: &Api, response: impl Read, bar: &ProgressBar) -> anyhow::Result<Value> {
-    for line in BufReader::new(response).lines() {
-        let line = line.map_err(|error| api.interrupted(&error))?;
-        let mut line: Value = serde_json::from_str(&line).map_err(|error| api.unexpected(error.to_string()))?;
-        if let Some(step) = line.get("progress") {
-            if let (Some(done), Some(total)) =
-                (step["done"].as_u64(), step["total"].as_u64().filter(|total| *total > 0))
-            {
-                bar.set_length(total);
-                bar.set_position(done);
+fn read_result(api: &Api, mut lines: LineStream<BundleLine>, bar: &ProgressBar) -> Result<BundleImportResult, Error> {
+    while let Some(line) = wait(lines.next())? {
+        if let Some(step) = line.progress {
+            if step.total > 0 {
+                bar.set_length(step.total);
+                bar.set_position(step.done);
             }
-            bar.set_message(step["stage"].as_str().unwrap_or_default().to_owned());
-        } else if line["result"].is_object() {
-            return Ok(line["result"].take());
-        } else if line["problem"].is_object() {
+            bar.set_message(step.stage.as_str());
+        } else if let Some(result) = line.result {
+            return Ok(result);
+        } else if let Some(problem) = line.problem {
             bar.finish_and_clear();
-            return Err(ApiError::Problem(Problem::from_json(&line["problem"], 0)).into());
+            return Err(Error::Rejected(problem));
         }
     }
-    Err(api.unexpected("import ended without a result".to_owned()).into())
+    Err(Error::Unexpected { url: api.url().to_owned(), reason: "import ended without a result".to_owned() })
 }
 
-fn save_receipt(api: &Api, result: &Value, path: &Path) -> anyhow::Result<()> {
-    let text = result["receipt"].as_str().unwrap_or_default();
-    let bytes = BASE64_STANDARD.decode(text).map_err(|error| api.unexpected(format!("invalid receipt: {error}")))?;
+fn save_receipt(receipt: &[u8], path: &Path) -> anyhow::Result<()> {
     let mut file = AtomicFile::create(path)?;
-    file.write_all(&bytes)?;
+    file.write_all(receipt)?;
     file.commit()
 }
 
-fn print_result(result: &Value, receipt: Option<&Path>, out: &mut Printer) -> anyhow::Result<()> {
+fn print_result(result: &BundleImportResult, receipt: Option<&Path>, out: &mut Printer) -> anyhow::Result<()> {
     if out.is_json() {
-        let mut output = result.clone();
+        // Print the path of the receipt instead of its contents.
+        let mut output = json!(result);
         output["receipt"] = receipt.map(|path| path.display().to_string()).into();
-        out.json(&output)?;
-        return Ok(());
+        return Ok(out.json(&output)?);
     }
-    let maker = &result["maker"];
-    let (name, member) = (maker["name"].as_str().unwrap_or_default(), maker["member"].as_str().unwrap_or_default());
-    let numbers = format!("{} new, {} already stored, {} rejected", result["new"], result["held"], result["refused"]);
-    out.line(&format!("{numbers}; created by {name} of {member}"))?;
-    if result["charter_advanced"] == true {
-        out.line(&format!("charter updated to epoch {}", result["charter_epoch"]))?;
+    let BundleImportResult { new, held, refused, maker, .. } = result;
+    out.line(&format!(
+        "{new} new, {held} already stored, {refused} rejected; created by {} of {}",
+        maker.name, maker.member
+    ))?;
+    if result.charter_advanced {
+        out.line(&format!("charter updated to epoch {}", result.charter_epoch))?;
     }
     if let Some(receipt) = receipt {
         out.line(&format!("receipt for the sender: {}", receipt.display()))?;

@@ -1,72 +1,44 @@
 //! The logs that the selected node stores, from which cuts are drafted and against which they are reviewed.
 
 use anyhow::Context;
-use serde::Deserialize;
-use serde_json::Value;
+use vatra_api_types::routes::ListLogs;
+use vatra_api_types::{LogContents, LogEntry, LogHead};
 use vatra_model::certificate::SignedCertificate;
 use vatra_model::charter::{Cut, MemberCut, Writer};
-use vatra_model::{ChangeId, EntryHash, Incarnation, LogId, MemberCode, Seq};
+use vatra_model::{LogId, MemberCode, Seq};
 use vatra_node::config::{NodeConfig, decode_certificate};
 use vatra_node::maintenance::{StoredHead, stored_heads};
 
 use super::review::Witness;
+use crate::cli::api::Api;
 use crate::cli::print;
-use crate::cli::status::text;
 use crate::cli::target::Target;
 use crate::founding::CharterDraft;
 
-/// An item of `GET /api/v1/logs`.
+const ALL_LOGS: ListLogs = ListLogs { node: None, log: None, seq: None, from: None };
+
+/// A log that the node stores, with its decoded certificate.
 pub(super) struct ListedLog {
     pub(super) certificate: SignedCertificate,
-    incarnation: Incarnation,
-    pub(super) head: ListedHead,
-}
-
-#[derive(Deserialize)]
-pub(super) struct ListedHead {
-    pub(super) log: LogId,
-    pub(super) last: Option<ListedEntry>,
-    pub(super) ended: Option<u64>,
-    pub(super) last_stray: Option<ListedEntry>,
-    pub(super) statements: Vec<ListedStatement>,
-    pub(super) void_statements: Vec<ListedStatement>,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
-pub(super) struct ListedEntry {
-    pub(super) seq: Seq,
-    pub(super) hash: EntryHash,
-}
-
-#[derive(Clone, Deserialize)]
-pub(super) struct ListedStatement {
-    pub(super) id: ChangeId,
-    pub(super) seq: Seq,
-    pub(super) kind: String,
-    pub(super) deleted: bool,
+    pub(super) head: LogHead,
 }
 
 impl ListedLog {
-    /// Parses a response of `GET /api/v1/logs`.
-    pub(super) fn list(response: &Value) -> anyhow::Result<Vec<ListedLog>> {
-        let parse = |log: &Value| -> anyhow::Result<ListedLog> {
-            Ok(ListedLog {
-                certificate: decode_certificate(&text(log, "certificate"))
-                    .map_err(|error| anyhow::anyhow!("{error}"))?,
-                incarnation: Incarnation(u64::from_str_radix(&text(log, "incarnation"), 16)?),
-                head: ListedHead::deserialize(log)?,
-            })
+    /// Fetches all logs that the node stores.
+    pub(super) fn list(api: &Api) -> anyhow::Result<Vec<ListedLog>> {
+        let decode = |head: LogHead| {
+            let certificate = decode_certificate(&head.certificate).map_err(|error| anyhow::anyhow!("{error}"));
+            Ok(ListedLog { certificate: certificate.context("response contains an invalid log")?, head })
         };
-        let logs = response["logs"].as_array().context("response is missing a list of logs")?;
-        logs.iter().map(|log| parse(log).context("response contains an invalid log")).collect()
+        api.call(ALL_LOGS)?.logs.into_iter().map(decode).collect()
     }
 
     pub(super) fn writer(&self) -> Writer {
-        Writer::new(self.certificate.certificate(), self.incarnation)
+        Writer::new(self.certificate.certificate(), self.head.incarnation)
     }
 
     /// Returns the last entry that the node stores without a gap, on any branch.
-    pub(super) fn highest(&self) -> Option<ListedEntry> {
+    pub(super) fn highest(&self) -> Option<LogEntry> {
         self.head.last_stray.or(self.head.last)
     }
 
@@ -75,8 +47,19 @@ impl ListedLog {
             logs: self.highest().map(|last| (self.head.log, (last.seq, last.hash))).into_iter().collect(),
             statements: self.head.statements.iter().map(|statement| statement.id).collect(),
         };
-        StoredHead { certificate: self.certificate.clone(), incarnation: self.incarnation, cut }
+        StoredHead { certificate: self.certificate.clone(), incarnation: self.head.incarnation, cut }
     }
+}
+
+/// Fetches the entry `seq` of `log`.
+pub(super) fn entry_at(api: &Api, log: LogId, seq: Seq) -> Result<Option<LogEntry>, vatra_client::Error> {
+    Ok(api.call(ListLogs { log: Some(log), seq: Some(seq.0), ..ALL_LOGS })?.logs.first().and_then(|head| head.last))
+}
+
+/// Counts the changes in the entries of `log`, starting at sequence number `from`.
+pub(super) fn contents_from(api: &Api, log: LogId, from: u64) -> anyhow::Result<LogContents> {
+    let logs = api.call(ListLogs { log: Some(log), from: Some(from), ..ALL_LOGS })?.logs;
+    logs.first().and_then(|head| head.contents).context("response is missing the contents of a log")
 }
 
 /// Returns the cut that removed or demoted `member`, extended to the later entries and statements that the selected
@@ -89,7 +72,7 @@ pub(super) fn extended_cut(draft: &CharterDraft, member: MemberCode, target: &Ta
         format!("{member} has not been removed or demoted; a full member confirms deletions with `vatra erase confirm`")
     })?;
     let mut extended = earlier.clone();
-    for log in ListedLog::list(&target.connect()?.get("/api/v1/logs")?)? {
+    for log in ListedLog::list(&target.connect()?)? {
         let end = earlier.cut.logs.get(&log.head.log).map(|(seq, _)| *seq);
         let is_cut = charter.member_cut(log.writer()) == Some(earlier);
         let Some(last) = log.highest().filter(|last| is_cut && Some(last.seq) > end) else { continue };

@@ -6,17 +6,17 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde::Serialize;
+use vatra_api_types::routes::ReadStatus;
+use vatra_api_types::{LogContents, LogEntry, LogStatement, ReplicationLag, Status};
 use vatra_model::certificate::{NodeCertificate, SignedCertificate};
 use vatra_model::charter::{Charter, CharterEpoch, Cut, Revocation};
 use vatra_model::erasure::ChangeRef;
 use vatra_model::{MemberCode, NodeKey};
 use vatra_node::config::{ConfigFile, decode_certificate};
 
-use super::heads::{ListedEntry, ListedLog, ListedStatement};
-use crate::cli::api::{Api, ApiError};
-use crate::cli::status::list;
+use super::heads::{ListedLog, contents_from, entry_at};
+use crate::cli::api::Api;
 use crate::cli::target::Target;
 use crate::founding::charter_changes::{abbreviate, revoked_nodes};
 use crate::founding::{CharterDraft, current_charter};
@@ -34,31 +34,24 @@ pub(super) struct Review {
 }
 
 /// Number of stored changes that lose their effect.
-#[derive(Clone, Copy, Default, Serialize, Deserialize)]
-pub(super) struct Voided {
-    records: u64,
-    edits: u64,
-    responses: u64,
-    /// Changes that the node cannot read, usually because they are sealed to other members.
-    unreadable: u64,
-    /// Whether the numbers are lower bounds.
-    truncated: bool,
-}
+#[derive(Clone, Copy, Default, Serialize)]
+pub(super) struct Voided(LogContents);
 
 impl Voided {
-    fn add(&mut self, more: Voided) {
-        self.records = self.records.saturating_add(more.records);
-        self.edits = self.edits.saturating_add(more.edits);
-        self.responses = self.responses.saturating_add(more.responses);
-        self.unreadable = self.unreadable.saturating_add(more.unreadable);
-        self.truncated |= more.truncated;
+    fn add(&mut self, more: LogContents) {
+        let Voided(sum) = self;
+        sum.records = sum.records.saturating_add(more.records);
+        sum.edits = sum.edits.saturating_add(more.edits);
+        sum.responses = sum.responses.saturating_add(more.responses);
+        sum.unreadable = sum.unreadable.saturating_add(more.unreadable);
+        sum.truncated |= more.truncated;
     }
 }
 
 impl fmt::Display for Voided {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Voided { records, edits, responses, unreadable, truncated } = self;
-        let bound = if *truncated { "at least " } else { "" };
+        let LogContents { records, edits, responses, unreadable, truncated } = self.0;
+        let bound = if truncated { "at least " } else { "" };
         write!(f, "{bound}{records} records, {edits} edits, {responses} responses and {unreadable} unreadable changes")
     }
 }
@@ -69,8 +62,8 @@ pub(super) struct Witness {
     /// Certificates, not yet verified.
     pub(super) certificates: Vec<SignedCertificate>,
     pub(super) logs: Vec<ListedLog>,
-    /// Response of `GET /api/v1/status`.
-    status: Value,
+    /// Entries of each member that the node is missing.
+    behind: BTreeMap<MemberCode, ReplicationLag>,
     /// Client of the node, if it has responded.
     api: Option<Api>,
     /// Reason why the node has not responded.
@@ -115,9 +108,9 @@ impl Witness {
 
     fn query_api(&mut self, target: &Target) -> anyhow::Result<()> {
         let api = target.connect()?;
-        let (logs, status) = (api.get("/api/v1/logs")?, api.get("/api/v1/status")?);
+        let (logs, status) = (ListedLog::list(&api)?, api.call(ReadStatus {})?.status);
         self.certificates.extend(certificates_in(&logs, &status));
-        (self.logs, self.status, self.api) = (ListedLog::list(&logs)?, status, Some(api));
+        (self.logs, self.behind, self.api) = (logs, status.behind, Some(api));
         Ok(())
     }
 
@@ -136,14 +129,13 @@ impl Witness {
             let stored = stored.min(log.head.ended.unwrap_or(u64::MAX));
             if stored > end.height() {
                 *retracted.entry(writer.key).or_default() += stored - end.height();
-                let counted = api.get(&format!("/api/v1/logs?log={id}&from={}", end.height()))?;
-                voided.add(Voided::deserialize(&counted["logs"][0]["contents"])?);
+                voided.add(contents_from(api, id, end.height())?);
             }
             let node = log.certificate.certificate();
-            let describe = |statement: &ListedStatement| {
-                format!("{} {} by {} of {}", statement.kind, statement.id, node.node, node.member)
+            let describe = |statement: &LogStatement| {
+                format!("{} {} by {} of {}", statement.kind.as_str(), statement.id, node.node, node.member)
             };
-            let is_valid = |statement: &ListedStatement| {
+            let is_valid = |statement: &LogStatement| {
                 let location = ChangeRef { log: id, seq: statement.seq, index: 0, id: statement.id, key: None };
                 next.is_statement_valid(writer, &location)
             };
@@ -172,7 +164,7 @@ impl Witness {
         }
         for cut in &epoch.cuts {
             review.warnings.extend(self.check_ends(api, &cut.cut, cut.member.as_str())?);
-            if self.status["behind"][cut.member.as_str()]["entries"].as_u64().is_some_and(|missing| missing > 0) {
+            if self.behind.get(&cut.member).is_some_and(|lag| lag.entries > 0) {
                 review.warnings.push(format!(
                     "the selected node is missing entries of {}, which the draft may retract; wait until it has caught up",
                     cut.member
@@ -187,13 +179,13 @@ impl Witness {
         let stored: BTreeMap<_, _> = self.logs.iter().map(|log| (log.head.log, &log.head)).collect();
         let mut unknown = Vec::new();
         for (log, (seq, hash)) in &cut.logs {
-            let named = Some(ListedEntry { seq: *seq, hash: *hash });
+            let named = Some(LogEntry { seq: *seq, hash: *hash });
             let is_stored = match stored.get(log) {
                 None => false,
                 Some(head) if head.last == named || head.last_stray == named => true,
-                Some(_) => match api.get(&format!("/api/v1/logs?log={log}&seq={seq}")) {
-                    Err(ApiError::Problem(problem)) if problem.status == 404 => false,
-                    response => ListedLog::list(&response?)?.iter().any(|listed| listed.head.last == named),
+                Some(_) => match entry_at(api, *log, *seq) {
+                    Err(error) if error.status() == Some(404) => false,
+                    entry => entry? == named,
                 },
             };
             unknown.extend((!is_stored).then(|| format!("log {log} of {subject} up to entry {seq}")));
@@ -237,11 +229,11 @@ fn check_member_cuts(draft: &CharterDraft, epoch: &CharterEpoch, target: &Target
     warnings
 }
 
-/// Returns the certificates in the responses of `GET /api/v1/logs` and `GET /api/v1/status`, without verifying them.
-pub(super) fn certificates_in(logs: &Value, status: &Value) -> Vec<SignedCertificate> {
-    let nodes = list(status, "members").iter().flat_map(|member| list(member, "nodes"));
-    let holders = list(logs, "logs").iter().chain(nodes);
-    holders.filter_map(|holder| decode_certificate(holder["certificate"].as_str()?).ok()).collect()
+/// Returns the certificates of the logs' writers and of the nodes in `status`, without verifying them.
+pub(super) fn certificates_in(logs: &[ListedLog], status: &Status) -> Vec<SignedCertificate> {
+    let nodes = status.members.iter().flat_map(|member| &member.nodes);
+    let of_nodes = nodes.filter_map(|node| decode_certificate(node.certificate.as_deref()?).ok());
+    logs.iter().map(|log| log.certificate.clone()).chain(of_nodes).collect()
 }
 
 /// Returns a warning if the charter that the draft extends is not the current charter of the node in `--dir`.

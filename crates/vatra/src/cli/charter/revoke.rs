@@ -6,20 +6,19 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use anyhow::Context;
 use clap::Args;
-use serde_json::Value;
+use vatra_api_types::routes::ReadStatus;
+use vatra_api_types::{LogEntry, LogStatement};
 use vatra_model::certificate::SignedCertificate;
 use vatra_model::charter::{Cut, Revocation};
-use vatra_model::{ChangeId, EntryHash, LogId, MemberCode, NodeKey, Seq};
+use vatra_model::{ChangeId, LogId, MemberCode, NodeKey, Seq};
 
-use super::heads::{ListedLog, ListedStatement};
+use super::heads::{ListedLog, entry_at};
 use super::print_draft;
 use super::review::certificates_in;
 use crate::cli::api::Api;
 use crate::cli::exit::{Exit, usage};
 use crate::cli::print::{self, Printer};
-use crate::cli::status::text;
 use crate::cli::target::Target;
 use crate::founding::CharterDraft;
 
@@ -93,8 +92,8 @@ pub(in crate::cli) struct RevocationPlan {
 /// One log of the revoked key, with the last entry that remains valid.
 struct LogCutoff {
     log: LogId,
-    last: Option<(Seq, EntryHash)>,
-    statements: Vec<ListedStatement>,
+    last: Option<LogEntry>,
+    statements: Vec<LogStatement>,
     /// Whether an earlier cut has ended the log, and so has kept `statements` deliberately.
     is_ended: bool,
 }
@@ -126,7 +125,7 @@ pub(in crate::cli) fn plan_revocation(args: &RevokedNode, target: &Target) -> an
             return Err(usage(format!("--keep {log}: the queried node has no such log written by {}", args.node)));
         };
         entry.last = match seq {
-            Some(seq) => last_entry(&api.get(&format!("/api/v1/logs?log={log}&seq={seq}"))?["logs"][0])?,
+            Some(seq) => entry_at(&api, *log, *seq)?,
             None => None,
         };
     }
@@ -143,9 +142,9 @@ pub(in crate::cli) fn plan_revocation(args: &RevokedNode, target: &Target) -> an
         }
     }
     for LogCutoff { log, last, statements, is_ended } in &plan.logs {
-        let Some((seq, hash)) = *last else { continue };
+        let Some(LogEntry { seq, hash }) = *last else { continue };
         // A thief may have signed a statement that is still in its grace period, so keeping it must be a decision.
-        let is_kept = |statement: &&ListedStatement| {
+        let is_kept = |statement: &&LogStatement| {
             let is_selected = |selector| args.keep_statement.contains(&selector);
             statement.seq <= seq
                 && !args.void_statement.contains(&statement.id)
@@ -174,7 +173,7 @@ impl RevocationPlan {
         let statements = self.logs.iter().flat_map(|cutoff| &cutoff.statements);
         let rows = Vec::from_iter(statements.map(|statement| {
             let verdict = if written.cut.statements.contains(&statement.id) { "valid" } else { "void" };
-            vec![statement.id.to_string(), statement.kind.clone(), verdict.to_owned()]
+            vec![statement.id.to_string(), statement.kind.as_str().to_owned(), verdict.to_owned()]
         }));
         if !rows.is_empty() {
             out.table(&["statement", "kind", "verdict"], rows)?;
@@ -190,68 +189,49 @@ impl RevocationPlan {
 /// Resolves a node name or key, and returns the logs of that key which the queried node stores.
 fn resolve_node(api: &Api, node: &str) -> anyhow::Result<RevocationPlan> {
     let explicit_key: Option<NodeKey> = node.parse().ok();
-    let (response, status) = (api.get("/api/v1/logs")?, api.get("/api/v1/status")?);
-    let list = |value: &Value| value.as_array().cloned().context("response is missing a list");
-    let logs = list(&response["logs"])?;
-    let mut candidates: BTreeMap<String, (String, String)> = BTreeMap::new();
+    let (logs, status) = (ListedLog::list(api)?, api.call(ReadStatus {})?.status);
+    let heads = || logs.iter().map(|log| &log.head);
+    let mut candidates: BTreeMap<NodeKey, (&str, MemberCode)> = BTreeMap::new();
     // A node keeps its name after key rotation. Match a revoked key only if no current key has that name.
-    let is_present = |log: &&Value| log["ended"].is_null();
-    let has_present = logs.iter().filter(is_present).any(|log| text(log, "name") == node);
-    for log in logs.iter().filter(|log| explicit_key.is_some() || !has_present || is_present(log)) {
-        candidates.insert(text(log, "node"), (text(log, "name"), text(log, "member")));
+    let has_present = heads().any(|head| head.ended.is_none() && head.name == node);
+    for head in heads().filter(|head| explicit_key.is_some() || !has_present || head.ended.is_none()) {
+        candidates.insert(head.node, (&head.name, head.member));
     }
     // Nodes that have not written any entries appear only in the status.
-    for member in list(&status["members"])? {
-        for node in list(&member["nodes"])? {
-            candidates.entry(text(&node, "node")).or_insert((text(&node, "name"), text(&member, "member")));
+    for member in &status.members {
+        for node in &member.nodes {
+            candidates.entry(node.node).or_insert((&node.name, member.member));
         }
     }
-    candidates
-        .retain(|key, (name, _)| explicit_key.map_or(name == node, |explicit_key| *key == explicit_key.to_string()));
-    let (key, owner) = match (candidates.len(), explicit_key) {
-        (0, Some(key)) => (key, None),
-        (0, None) => {
+    candidates.retain(|key, (name, _)| explicit_key.map_or(*name == node, |explicit_key| *key == explicit_key));
+    let (key, owner) = match (&Vec::from_iter(candidates)[..], explicit_key) {
+        ([], Some(key)) => (key, None),
+        ([], None) => {
             return Err(usage(format!(
                 "the queried node does not know a node named {node:?}; wait until it has a link, or specify the \
                      key instead"
             )));
         }
-        (1, _) => {
-            let (key, owner) = candidates.pop_first().context("candidate list is empty")?;
-            (key.parse().context("response contains an invalid node key")?, Some(owner))
-        }
-        _ => {
-            let keys: Vec<String> = candidates.into_keys().collect();
+        (&[(key, owner)], _) => (key, Some(owner)),
+        (several, _) => {
+            let keys = Vec::from_iter(several.iter().map(|(key, _)| key.to_string()));
             return Err(usage(format!(
                 "node name {node:?} is ambiguous; specify one of these keys: {}",
                 keys.join(", ")
             )));
         }
     };
-    let of_key = ListedLog::list(&response)?.into_iter().filter(|log| log.writer().key == key).map(|log| log.head);
-    let held = Vec::from_iter(of_key.map(|head| LogCutoff {
-        log: head.log,
-        last: head.last.map(|last| (last.seq, last.hash)),
-        is_ended: head.ended.is_some(),
-        statements: head.statements,
-    }));
-    let name = owner.as_ref().map(|(name, member)| format!("{name} of {member}"));
-    let member =
-        owner.map(|(_, member)| member.parse()).transpose().context("response contains an invalid member code")?;
-    let revocation = Revocation { key, name: name.unwrap_or_default(), only_of: None, cut: Cut::default() };
-    let mut certificates = certificates_in(&response, &status);
+    let mut certificates = certificates_in(&logs, &status);
     certificates.retain(|signed| signed.certificate().key == key);
-    Ok(RevocationPlan { revocation, member, certificates, logs: held })
-}
-
-fn last_entry(log: &Value) -> anyhow::Result<Option<(Seq, EntryHash)>> {
-    let last = &log["last"];
-    if last.is_null() {
-        return Ok(None);
-    }
-    let seq = last["seq"].as_u64().context("response contains an entry without a sequence number")?;
-    let hash = text(last, "hash").parse().context("response contains an entry without a valid hash")?;
-    Ok(Some((Seq(seq), hash)))
+    let name = owner.map(|(name, member)| format!("{name} of {member}")).unwrap_or_default();
+    let of_key = logs.iter().filter(|log| log.writer().key == key).map(|ListedLog { head, .. }| LogCutoff {
+        log: head.log,
+        last: head.last,
+        is_ended: head.ended.is_some(),
+        statements: head.statements.clone(),
+    });
+    let revocation = Revocation { key, name, only_of: None, cut: Cut::default() };
+    Ok(RevocationPlan { revocation, member: owner.map(|(_, member)| member), certificates, logs: of_key.collect() })
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use super::report::{EventTime, Inject, Report};
 use super::script::{ExerciseTime, Stage, codes};
-use crate::cli::tlp::labelled_as;
+use crate::cli::tlp::labelled;
 
 fn escaped(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
@@ -113,7 +113,7 @@ fn section(number: usize, inject: &Inject) -> String {
     });
     let Inject { member, severity, sent: EventTime { time, .. }, .. } = inject;
     let (title, body) =
-        (escaped(&labelled_as(inject.tlp, &inject.title)), escaped(inject.body.as_deref().unwrap_or_default()));
+        (escaped(&labelled(inject.tlp, &inject.title)), escaped(inject.body.as_deref().unwrap_or_default()));
     let table = table("", &["Member", "Received", "Seen", "Acknowledged", "Assessed", "Comments"], rows);
     format!(
         "<section id='inject-{number}'><h3>{number}. {title}</h3>\n<small>From {member} at {time}, {severity} (simulated)</small>\

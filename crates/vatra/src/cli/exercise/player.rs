@@ -10,16 +10,20 @@ use anyhow::ensure;
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
-use ureq::http::Method;
-use vatra_api::ControlCommand;
-use vatra_api::limits::CUT_SECONDS_MAX;
+use vatra_api_types::limits::CUT_SECONDS_MAX;
+use vatra_api_types::routes::{
+    CreateAlert, CutLinks, HealLinks, ReadAlert, ReadMe, ReadStatus, ResolveAlert, RespondToAlert,
+};
+use vatra_api_types::{ClosingBody, ControlCommand, CutRequest, CutTarget, IfMatch};
+use vatra_client::Error;
 use vatra_model::MemberCode;
+use vatra_model::draft::{AcknowledgementDraft, Patched, ResponseDraft};
 use vatra_model::schema::enums::AlertStatus;
 use vatra_model::view::AlertView;
 
 use super::script::{Cut, ExerciseTime, Script, ScriptedResponse, Stage, Step};
-use super::{ExerciseName, ExerciseState, control, describe_clock, last_speed, post};
-use crate::cli::api::{Api, ApiError};
+use super::{ExerciseName, ExerciseState, control, describe_clock, last_speed};
+use crate::cli::api::Api;
 use crate::cli::exit::Exit;
 use crate::cli::input;
 use crate::cli::print::{self, Printer};
@@ -53,7 +57,7 @@ struct Player<'a> {
 pub(super) fn run(args: &RunArgs, api: &Api, out: &mut Printer) -> anyhow::Result<Exit> {
     let mut state = ExerciseState::read(api, &args.which.name)?;
     let (name, script) = (state.exercise.name.clone(), Script::read(&args.script, &state.exercise)?);
-    let me = serde_json::from_value(api.get("/api/v1/me")?["member"].take())?;
+    let me = api.call(ReadMe {})?.identity.member;
     ensure!(state.exercise.running, "exercise {name} has ended");
     for step in script.steps.iter().filter(|step| step.member == me && step.cut().is_some() && state.is_pending(step)) {
         ensure!(
@@ -64,7 +68,7 @@ pub(super) fn run(args: &RunArgs, api: &Api, out: &mut Printer) -> anyhow::Resul
         );
     }
     if state.exercise.controller == me && last_speed(&state.exercise).is_none() {
-        control(api, &name, &ControlCommand::Run { speed: args.speed })?;
+        control(api, &name, ControlCommand::Run { speed: args.speed })?;
     }
     let bar = ProgressBar::new(script.steps.len() as u64)
         .with_style(ProgressStyle::with_template("{bar:20} {pos}/{len} {wide_msg}")?);
@@ -106,8 +110,8 @@ pub(super) fn run(args: &RunArgs, api: &Api, out: &mut Printer) -> anyhow::Resul
 
 fn is_transient(error: &anyhow::Error) -> bool {
     match error.downcast_ref() {
-        Some(ApiError::Unreachable { .. }) => true,
-        Some(ApiError::Problem(problem)) => matches!(problem.status, 429 | 503),
+        Some(Error::Unreachable { .. }) => true,
+        Some(Error::Rejected(problem)) => matches!(problem.status.as_u16(), 429 | 503),
         _ => false,
     }
 }
@@ -127,7 +131,7 @@ impl Player<'_> {
                 // The controller keeps running until the last step, to display progress.
                 _ if step.at.0 > now || speed == 0 => !is_own && response.is_none() && exercise.controller != self.me,
                 _ if !is_own => response.is_none(),
-                (_, Some(cut), _) => self.cut(progress, step, cut, (ExerciseTime(now), speed))?,
+                (_, Some(cut), _) => self.cut(progress, step, cut, ExerciseTime(now), speed)?,
                 _ => self.publish(progress, step).map(|()| true)?,
             };
         }
@@ -144,18 +148,21 @@ impl Player<'_> {
     }
 
     fn publish(&mut self, state: &ExerciseState, step: &Step) -> anyhow::Result<()> {
-        match post(self.api, "alerts", &json!(step.alert)) {
+        match self.api.call(CreateAlert { key: None, preview: false, republish: false, body: step.alert.clone() }) {
+            Ok(_) => self.report(state, step, &step.labelled_title()),
             // A conflict means that the alert was published and then erased, or that the exercise has just ended.
-            Err(error) if matches!(error.downcast_ref(), Some(ApiError::Problem(problem)) if problem.status == 409 && matches!(problem.field.as_deref(), Some("exercise" | "external_id"))) => {
+            Err(Error::Rejected(problem))
+                if problem.status == 409 && matches!(problem.field.as_deref(), Some("exercise" | "external_id")) =>
+            {
                 Ok(())
             }
-            posted => posted.and_then(|_| self.report(state, step, &step.labelled_title())),
+            Err(error) => Err(error.into()),
         }
     }
 
     /// Returns the reason of the node's active drill, if any.
     fn drill(&self) -> anyhow::Result<Option<String>> {
-        Ok(self.api.get("/api/v1/status")?["cuts"][0]["reason"].as_str().map(str::to_owned))
+        Ok(self.api.call(ReadStatus {})?.status.cuts.into_iter().next().map(|cut| cut.reason))
     }
 
     /// Cuts links for the remainder of the step's duration. Returns `true` if no time remains.
@@ -166,21 +173,19 @@ impl Player<'_> {
         state: &ExerciseState,
         step: &Step,
         cut: &Cut,
-        (now, speed): (ExerciseTime, u32),
+        now: ExerciseTime,
+        speed: u32,
     ) -> anyhow::Result<bool> {
         let seconds = cut.length.since(now.since(step.at)).0.div_ceil(1_000 * u64::from(speed)).min(CUT_SECONDS_MAX);
         let seconds =
             seconds.min(self.cut_max.as_secs()).min(state.exercise.until.0.saturating_sub(input::now().0) / 1_000);
         // A node runs one drill at a time, so do not replace a drill that an operator started.
         if seconds > 0 && self.drill()?.is_none_or(|drill| drill == drill_reason(state, step)) {
-            let members = if cut.from.is_empty() { json!("all") } else { json!(cut.from) };
-            post(
-                self.api,
-                "links/cut",
-                &json!({"members": members, "seconds": seconds, "reason": drill_reason(state, step)}),
-            )?;
+            let members = if cut.from.is_empty() { CutTarget::All } else { CutTarget::Members(cut.from.clone()) };
+            self.api.call(CutLinks { body: CutRequest { members, seconds, reason: drill_reason(state, step) } })?;
             if let Err(error) = self.publish(state, step) {
-                return post(self.api, "links/heal", &json!({})).and(Err(error));
+                self.api.call(HealLinks {})?;
+                return Err(error);
             }
         }
         Ok(seconds == 0)
@@ -196,9 +201,10 @@ impl Player<'_> {
             if state.exercise.running && !state.is_skipped(step) {
                 return Ok(false);
             }
-            post(self.api, "links/heal", &json!({}))?;
+            self.api.call(HealLinks {})?;
         }
-        post(self.api, &format!("alerts/{}/resolve", alert.id), &json!({"reason": "The cut has ended"}))?;
+        let body = ClosingBody { reason: Some("The cut has ended".to_owned()) };
+        self.api.call(ResolveAlert { id: alert.id, if_match: IfMatch::default(), body })?;
         self.report(state, step, "cut ended").map(|()| true)
     }
 
@@ -212,22 +218,30 @@ impl Player<'_> {
         alert: &AlertView,
         answer: &ScriptedResponse,
     ) -> anyhow::Result<bool> {
-        let existing = alert.responses.get(&self.me);
-        let path = format!("/api/v1/alerts/{}", alert.id);
-        let received = match existing.and_then(|existing| existing.received_at) {
+        let existing = alert.responses.get(&self.me).cloned().unwrap_or_default();
+        let received = match existing.received_at {
             Some(at) => at,
-            None => serde_json::from_value(self.api.get(&path)?["received_at"].take())?,
+            None => self.api.call(ReadAlert { id: alert.id })?.alert.received_at,
         };
-        let (elapsed, existing, mut is_done) =
-            (state.time(input::now()).since(state.time(received)), json!(existing), true);
+        let (elapsed, mut is_done) = (state.time(input::now()).since(state.time(received)), true);
+        let seen = ResponseDraft { seen_at: Patched::To(input::now()), ..ResponseDraft::default() };
+        let acknowledged = ResponseDraft {
+            acknowledged: Patched::To(AcknowledgementDraft { by: "the script".to_owned(), at: None }),
+            ..ResponseDraft::default()
+        };
+        let assessed = ResponseDraft {
+            assessment: answer.assessment.map_or(Patched::Clear, Patched::To),
+            note: answer.note.clone().map_or(Patched::Clear, Patched::To),
+            ..ResponseDraft::default()
+        };
         for (stage, after, body) in [
-            (Stage::Seen, answer.seen, json!({"seen_at": input::now()})),
-            (Stage::Acknowledged, answer.acknowledged, json!({"acknowledged": {"by": "the script"}})),
-            (Stage::Assessed, answer.assessed, json!({"assessment": answer.assessment, "note": answer.note})),
+            (Stage::Seen, answer.seen.filter(|_| existing.seen_at.is_none()), seen),
+            (Stage::Acknowledged, answer.acknowledged.filter(|_| existing.acknowledged.is_none()), acknowledged),
+            (Stage::Assessed, answer.assessed.filter(|_| existing.assessment.is_none()), assessed),
         ] {
-            match after.filter(|_| existing[stage.field()].is_null()) {
+            match after {
                 Some(after) if after <= elapsed => {
-                    self.api.send(Method::PUT, &format!("{path}/response"), Some(&body), &[])?;
+                    self.api.call(RespondToAlert { id: alert.id, body })?;
                     self.report(state, step, &format!("{stage:?}").to_lowercase())?;
                 }
                 later => is_done &= later.is_none(),

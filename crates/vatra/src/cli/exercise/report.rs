@@ -7,12 +7,12 @@ use std::path::Path;
 
 use anyhow::Context;
 use serde::Serialize;
-use serde_json::Value;
-use vatra_api::ExerciseStatus;
+use vatra_api_types::routes::{ReadAlertHistory, ReadCharter, ReadStatus};
+use vatra_api_types::{ExerciseStatus, HistoryItem, HistoryOp, Reachability};
 use vatra_model::exercise::TITLE_PREFIX;
 use vatra_model::schema::enums::{Assessment, Severity, Tlp};
 use vatra_model::view::AlertView;
-use vatra_model::{MemberCode, RecordId, WallMs};
+use vatra_model::{MemberCode, RecordId, SectionId, WallMs};
 use vatra_node::privileges::as_owner;
 
 use super::script::{CUT_ID_PREFIX, ExerciseTime, Script, Stage, Step, Target, codes};
@@ -21,7 +21,6 @@ use crate::cli::api::Api;
 use crate::cli::exit::Exit;
 use crate::cli::input;
 use crate::cli::print::{self, Printer};
-use crate::cli::status::{list, text};
 use crate::cli::tlp;
 
 #[derive(Serialize)]
@@ -112,24 +111,24 @@ impl ExerciseState {
         }
     }
 
-    fn reaction(&self, alert: &AlertView, history: &[Value], member: MemberCode) -> Reaction {
+    fn reaction(&self, alert: &AlertView, history: &[HistoryItem], member: MemberCode) -> Reaction {
         let Some(response) = alert.responses.get(&member) else { return Reaction::default() };
         let by = response.acknowledged.as_ref().map(|acknowledged| acknowledged.by.clone());
         let mut reaction = Reaction { by, assessment: response.assessment, ..Reaction::default() };
-        for change in history.iter().filter(|change| change["section"] == format!("response({member})")) {
+        let section = HistoryItem::section_name(SectionId::Response(member));
+        for change in history.iter().filter(|change| change.section == section && change.at <= self.exercise.end()) {
             // Use the timestamp of the change, not a field value that its author could choose.
-            let Some(moment) = WallMs::parse(&text(change, "at"))
-                .filter(|at| *at <= self.exercise.end())
-                .map(|at| self.event_time(at))
-            else {
-                continue;
-            };
-            for op in list(change, "ops").iter().filter(|op| !op["value"].is_null()) {
-                if let Some(stage) = Stage::ALL.into_iter().find(|stage| op["field"] == stage.field()) {
+            let moment = self.event_time(change.at);
+            for op in &change.ops {
+                let (HistoryOp::Set { field, value } | HistoryOp::Add { field, value, .. }) = op else { continue };
+                if value.is_null() {
+                    continue;
+                }
+                if let Some(stage) = Stage::ALL.into_iter().find(|stage| field == stage.field()) {
                     let first = reaction.stages.entry(stage).or_insert(moment);
                     *first = std::cmp::min_by_key(*first, moment, |moment| moment.at);
-                } else if op["field"] == "note" || op["field"] == "assistance_text" {
-                    reaction.said.push(text(op, "value"));
+                } else if field == "note" || field == "assistance_text" {
+                    reaction.said.push(value.as_str().map_or_else(|| value.to_string(), str::to_owned));
                 }
             }
         }
@@ -150,8 +149,8 @@ impl ExerciseState {
         step: Option<&Step>,
         responders: &[MemberCode],
     ) -> anyhow::Result<Inject> {
-        let (history, sent) =
-            (all_pages(api, &format!("/api/v1/alerts/{}/history", alert.id), None)?, self.event_time(alert.issued_at));
+        let history = all_pages(|cursor| api.call(ReadAlertHistory { id: alert.id, limit: None, cursor }))?;
+        let sent = self.event_time(alert.issued_at);
         let others = responders.iter().filter(|member| **member != alert.owner);
         let members = BTreeMap::from_iter(others.map(|member| (*member, self.reaction(alert, &history, *member))));
         let check_target = |target: &Target| {
@@ -194,17 +193,13 @@ impl ExerciseState {
 }
 
 fn build_report(api: &Api, progress: &ExerciseState, script: &Script) -> anyhow::Result<Report> {
-    let (status, charter) = (api.get("/api/v1/status")?, api.get("/api/v1/charter")?);
+    let (status, charter) = (api.call(ReadStatus {})?.status, api.call(ReadCharter {})?);
     // Observers cannot respond to alerts.
     let mut responders = progress.exercise.members.members().to_vec();
-    responders.retain(|member| {
-        !list(&charter, "members").iter().any(|entry| entry["code"] == member.as_str() && entry["role"] == "observer")
-    });
+    responders.retain(|member| !charter.members.iter().any(|entry| entry.code == *member && entry.role == "observer"));
     let is_caught_up = |member: &MemberCode| {
-        list(&status, "members").iter().any(|entry| {
-            entry["member"] == member.as_str()
-                && entry["reachability"] != "unreachable"
-                && entry["behind"]["entries"] == 0
+        status.members.iter().any(|entry| {
+            entry.member == *member && entry.reachability != Reachability::Unreachable && entry.behind.entries == 0
         })
     };
     let (cuts, injects): (Vec<_>, Vec<_>) = progress
@@ -223,7 +218,7 @@ fn build_report(api: &Api, progress: &ExerciseState, script: &Script) -> anyhow:
         title: script.title.clone(),
         tlp: script.steps.iter().map(|step| step.alert.tlp).fold(progress.tlp, Tlp::max),
         made: progress.event_time(input::now()),
-        node: text(&status, "name"),
+        node: status.name.clone(),
         incomplete: responders.iter().copied().filter(|member| !is_caught_up(member)).collect(),
         injects: injects.into_iter().map(inject).collect::<anyhow::Result<_>>()?,
         cuts: cuts.into_iter().map(cut).collect(),

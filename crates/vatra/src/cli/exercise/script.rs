@@ -6,7 +6,7 @@ use std::path::Path;
 
 use anyhow::{Context, ensure};
 use serde::{Deserialize, Serialize};
-use vatra_api::ExerciseStatus;
+use vatra_api_types::ExerciseStatus;
 use vatra_model::MemberCode;
 use vatra_model::draft::AlertDraft;
 use vatra_model::exercise::Exercise;
@@ -168,7 +168,7 @@ pub(super) struct Step {
 impl Step {
     /// Returns the title of the step's alert, with its TLP label if it is restricted.
     pub(super) fn labelled_title(&self) -> String {
-        crate::cli::tlp::labelled_as(self.alert.tlp, &self.alert.title)
+        crate::cli::tlp::labelled(self.alert.tlp, &self.alert.title)
     }
 
     fn from_inject(

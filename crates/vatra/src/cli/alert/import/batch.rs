@@ -1,19 +1,19 @@
 //! Batching for the bulk alerts endpoint: builds an NDJSON request and matches each response line to its item.
 
-use std::io::{BufRead, BufReader, Read};
+use std::collections::BTreeMap;
 
-use serde::Deserialize;
-use serde_json::Value;
+use vatra_api_types::BulkLine;
+use vatra_api_types::routes::CreateAlerts;
+use vatra_client::Error;
+use vatra_client::blocking::wait;
 use vatra_formats::import::ItemLocation;
 
-use crate::cli::api::{Api, Problem};
+use crate::cli::api::Api;
 
 /// Maximum number of lines per request.
 const LINES_MAX: usize = 1000;
 /// Maximum request size in bytes. A single larger line is sent on its own.
 const BYTES_MAX: usize = 4 * 1024 * 1024;
-/// Maximum length of a response line in bytes.
-const RESPONSE_LINE_BYTES_MAX: u64 = 64 * 1024;
 
 /// Reference to an item of the input file, used in diagnostics.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,7 +31,7 @@ pub(super) struct Batch {
 }
 
 /// Result of importing one line.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug)]
 pub(super) enum LineOutcome {
     /// A new alert was created.
     Created,
@@ -42,19 +42,7 @@ pub(super) enum LineOutcome {
     /// The alert had ended or was erased, and was not created again.
     Skipped,
     /// The node rejected the line and changed nothing.
-    Rejected(Problem),
-}
-
-/// One line of the bulk response. Unknown fields are ignored.
-#[derive(Debug, Deserialize)]
-struct ResponseLine {
-    /// One-based number of the request line.
-    line: usize,
-    created: Option<bool>,
-    changed: Option<bool>,
-    #[serde(default)]
-    kept: Vec<String>,
-    problem: Option<Value>,
+    Rejected(Error),
 }
 
 impl Batch {
@@ -74,48 +62,37 @@ impl Batch {
 
     /// Sends the batch and calls `on_outcome` for each line, in response order.
     pub(super) fn send(self, api: &Api, on_outcome: impl FnMut(&ItemRef, LineOutcome)) -> anyhow::Result<()> {
-        let response = api.post_lines("/api/v1/alerts/bulk?update=true", self.lines)?;
-        read_response(response, &self.items, on_outcome, api)
+        let mut results = wait(api.publish_bulk(CreateAlerts { key: None, update: true }, self.lines.into()))?;
+        Ok(match_results(std::iter::from_fn(|| wait(results.next()).transpose()), &self.items, on_outcome, api)?)
     }
 }
 
-fn read_response(
-    response: impl Read,
+/// Calls `on_outcome` with the item of each result. Fails unless every item has exactly one result.
+fn match_results(
+    results: impl Iterator<Item = Result<BulkLine, Error>>,
     items: &[ItemRef],
     mut on_outcome: impl FnMut(&ItemRef, LineOutcome),
     api: &Api,
-) -> anyhow::Result<()> {
-    let mut reader = BufReader::new(response);
-    let mut has_response = vec![false; items.len()];
-    loop {
-        let mut line = Vec::new();
-        let read = (&mut reader).take(RESPONSE_LINE_BYTES_MAX).read_until(b'\n', &mut line);
-        if read.map_err(|error| api.interrupted(&error))? == 0 {
-            break;
-        }
-        if line.trim_ascii().is_empty() {
-            continue;
-        }
-        let response: ResponseLine = serde_json::from_slice(&line)
-            .map_err(|error| api.unexpected(format!("invalid line in bulk response: {error}")))?;
-        // Accept each line number only once, so that no item is counted twice.
-        let index = response.line.checked_sub(1).filter(|&index| has_response.get(index) == Some(&false));
-        let index = index
-            .ok_or_else(|| api.unexpected(format!("duplicate or out-of-range result for line {}", response.line)))?;
-        has_response[index] = true;
-        on_outcome(&items[index], outcome(response));
+) -> Result<(), Error> {
+    let mut unanswered: BTreeMap<u64, &ItemRef> = (1..).zip(items).collect();
+    for result in results {
+        let result = result?;
+        let item = unanswered.remove(&result.line);
+        let item =
+            item.ok_or_else(|| api.unexpected(format!("duplicate or out-of-range result for line {}", result.line)))?;
+        on_outcome(item, outcome(result));
     }
-    match has_response.iter().filter(|answered| !**answered).count() {
+    match unanswered.len() {
         0 => Ok(()),
-        missing => Err(api.unexpected(format!("no result for {missing} of {} lines", items.len())).into()),
+        missing => Err(api.unexpected(format!("no result for {missing} of {} lines", items.len()))),
     }
 }
 
-fn outcome(response: ResponseLine) -> LineOutcome {
-    match (&response.problem, response.created, response.changed) {
-        (Some(problem), ..) if problem["type"] == "urn:vatra:problem:gone" => LineOutcome::Skipped,
-        (Some(problem), ..) => LineOutcome::Rejected(Problem::from_json(problem, 0)),
-        (None, Some(false), Some(true)) => LineOutcome::Updated { kept: response.kept },
+fn outcome(result: BulkLine) -> LineOutcome {
+    match (result.problem, result.created, result.changed) {
+        (Some(problem), ..) if problem.kind == "gone" => LineOutcome::Skipped,
+        (Some(problem), ..) => LineOutcome::Rejected(Error::Rejected(problem)),
+        (None, Some(false), Some(true)) => LineOutcome::Updated { kept: result.kept },
         (None, Some(false), _) => LineOutcome::Unchanged,
         (None, ..) => LineOutcome::Created,
     }
@@ -123,6 +100,9 @@ fn outcome(response: ResponseLine) -> LineOutcome {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+    use vatra_api_types::Problem;
+
     use super::*;
 
     fn item(line: usize) -> ItemRef {
@@ -134,24 +114,34 @@ mod tests {
         let mut outcomes = Vec::new();
         let api =
             Api::new("http://127.0.0.1:1", None, crate::cli::api::IO_TIMEOUT, &crate::cli::api::TlsArgs::default())?;
-        read_response(response.as_bytes(), &items, |sent, outcome| outcomes.push((sent.location, outcome)), &api)?;
+        let results = response.lines().map(|line| Ok(serde_json::from_str(line).unwrap()));
+        match_results(results, &items, |sent, outcome| outcomes.push((sent.location, outcome)), &api)?;
         Ok(outcomes)
     }
 
     #[test]
     fn responses_are_matched_to_input_lines() {
-        let response = "{\"line\":1,\"id\":\"a\",\"created\":true}\n{\"line\":3,\"id\":\"c\",\"created\":false,\"changed\":true,\"kept\":[\"title\"]}\n\
-                      {\"line\":2,\"problem\":{\"title\":\"no\",\"detail\":\"too long\",\"field\":\"title\"}}\n";
-        let outcomes = read(response, 3).unwrap();
-        assert_eq!(outcomes[0], (ItemLocation::Line(10), LineOutcome::Created));
-        assert_eq!(outcomes[1], (ItemLocation::Line(12), LineOutcome::Updated { kept: vec!["title".to_owned()] }));
-        let (location, LineOutcome::Rejected(problem)) = &outcomes[2] else { panic!("{outcomes:?}") };
-        assert_eq!((*location, problem.to_string().as_str()), (ItemLocation::Line(11), "title: too long"));
+        let response = [
+            json!({"line": 1, "created": true}),
+            json!({"line": 3, "created": false, "changed": true, "kept": ["title"]}),
+            json!({"line": 2, "problem": Problem::field("title", "too long")}),
+        ];
+        let outcomes = read(&response.map(|line| line.to_string()).join("\n"), 3).unwrap();
+        let [
+            (ItemLocation::Line(10), LineOutcome::Created),
+            (ItemLocation::Line(12), LineOutcome::Updated { kept }),
+            (ItemLocation::Line(11), LineOutcome::Rejected(error)),
+        ] = &outcomes[..]
+        else {
+            panic!("{outcomes:?}")
+        };
+        assert_eq!(kept, &["title"]);
+        assert_eq!(error.to_string(), "title: too long (HTTP 422)");
     }
 
     #[test]
     fn mismatched_responses_are_rejected() {
-        for bad in ["{\"line\":0}\n", "{\"line\":3}\n", "{\"line\":1}\n{\"line\":1}\n", "{\"line\":1}\n", "[]\n"] {
+        for bad in ["{\"line\":0}\n", "{\"line\":3}\n", "{\"line\":1}\n{\"line\":1}\n", "{\"line\":1}\n"] {
             assert!(read(bad, 2).is_err(), "{bad:?} was accepted");
         }
     }

@@ -2,16 +2,17 @@
 
 use std::collections::BTreeSet;
 
-use anyhow::Context;
-use serde_json::{Value, json};
-use ureq::http::Method;
+use vatra_api_types::routes::{CancelAlert, ListAlerts, ReadStatus};
+use vatra_api_types::{ClosingBody, Filters, IfMatch, ListParameters, PageLimit};
+use vatra_client::Error;
 use vatra_formats::import::Catalogue;
 use vatra_model::view::AlertView;
 use vatra_model::{MemberCode, WallMs};
 
 use super::batch::ItemRef;
 use super::tally::Tally;
-use crate::cli::api::{Api, ApiError, next_page, query};
+use crate::cli::api::{Api, join_pages};
+use crate::cli::hints;
 
 /// Maximum number of alerts per list request.
 const PAGE_ITEMS_MAX: usize = 1000;
@@ -24,10 +25,7 @@ pub(super) struct ImportedAlerts<'a> {
 
 impl<'a> ImportedAlerts<'a> {
     pub(super) fn new(api: &'a Api) -> anyhow::Result<ImportedAlerts<'a>> {
-        let status = api.get("/api/v1/status")?;
-        let member = status.get("member").and_then(Value::as_str).and_then(|member| member.parse().ok());
-        let member: MemberCode = member.ok_or_else(|| api.unexpected("status has no valid member code".to_owned()))?;
-        Ok(ImportedAlerts { api, member })
+        Ok(ImportedAlerts { api, member: api.call(ReadStatus {})?.status.member })
     }
 
     /// Cancels the active alerts of an item that its source withdrew at time `at`.
@@ -41,17 +39,17 @@ impl<'a> ImportedAlerts<'a> {
         tally: &mut Tally,
     ) -> anyhow::Result<()> {
         let reason: String = reason.unwrap_or("withdrawn by its source").chars().take(200).collect();
-        let body = json!({"reason": reason.split_whitespace().collect::<Vec<_>>().join(" ")});
+        let body = ClosingBody { reason: Some(reason.split_whitespace().collect::<Vec<_>>().join(" ")) };
         let mut cancelled = 0;
         for alert in self.active_alerts(&item.external_id)? {
             let modified_at = alert.newest_source_state().and_then(|state| state.modified_at);
             if at.is_some() && modified_at > at {
                 continue;
             }
-            match self.api.send(Method::POST, &format!("/api/v1/alerts/{}/cancel", alert.id), Some(&body), &[]) {
+            match self.api.call(CancelAlert { id: alert.id, if_match: IfMatch::default(), body: body.clone() }) {
                 Ok(_) => cancelled += 1,
-                Err(ApiError::Problem(problem)) => {
-                    tally.reject(item, &problem.to_string(), problem.remedy.clone());
+                Err(error @ Error::Rejected(_)) => {
+                    tally.reject(item, &error.to_string(), hints::for_error(&error));
                     return Ok(());
                 }
                 Err(error) => return Err(error.into()),
@@ -96,26 +94,12 @@ impl<'a> ImportedAlerts<'a> {
 
     /// Returns this member's active alerts with the given external ID. A trailing `*` matches by prefix.
     fn active_alerts(&self, external_id: &str) -> anyhow::Result<Vec<AlertView>> {
-        let mut alerts: Vec<AlertView> = Vec::new();
-        let mut next = None;
-        loop {
-            let parameters = [
-                ("external_id", Some(external_id.to_owned())),
-                ("owner", Some(self.member.to_string())),
-                ("status", Some("active".to_owned())),
-                ("limit", Some(PAGE_ITEMS_MAX.to_string())),
-                ("cursor", next.clone()),
-            ];
-            let mut page = self.api.get(&format!("/api/v1/alerts{}", query(&parameters)))?;
-            let items = page.get_mut("items").map(Value::take).unwrap_or_default();
-            alerts.extend(
-                serde_json::from_value::<Vec<AlertView>>(items).context("failed to parse the node's alert list")?,
-            );
-            let next_cursor = next_page(&page);
-            if next_cursor.is_none() || next_cursor == next {
-                return Ok(alerts);
-            }
-            next = next_cursor;
-        }
+        let filters =
+            Filters::default().with("external_id", external_id).with("owner", self.member).with("status", "active");
+        let query = ListParameters { limit: Some(PageLimit(PAGE_ITEMS_MAX)), filters, ..ListParameters::default() };
+        let page = join_pages(None, usize::MAX, |cursor, _| {
+            self.api.call(ListAlerts { query: ListParameters { cursor, ..query.clone() } })
+        })?;
+        Ok(page.items.into_iter().map(|item| item.alert.view).collect())
     }
 }

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 
 use super::batch::{ItemRef, LineOutcome};
 use crate::cli::exit::Exit;
+use crate::cli::hints;
 use crate::cli::print::{self, Printer};
 
 /// Maximum number of problems, and of delisted alerts, in the JSON summary. Standard error receives every problem.
@@ -82,11 +83,11 @@ impl Tally {
                 }
             }
             // The alert is closed or belongs to another member, so the local state takes precedence.
-            LineOutcome::Rejected(problem) if problem.status == 409 => {
+            LineOutcome::Rejected(error) if error.status() == Some(409) => {
                 self.kept += 1;
-                self.reject(item, &format!("not updated: {problem}"), problem.remedy.clone());
+                self.reject(item, &format!("not updated: {error}"), hints::for_error(&error));
             }
-            LineOutcome::Rejected(problem) => self.reject(item, &problem.to_string(), problem.remedy.clone()),
+            LineOutcome::Rejected(error) => self.reject(item, &error.to_string(), hints::for_error(&error)),
         }
     }
 

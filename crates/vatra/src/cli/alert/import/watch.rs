@@ -8,10 +8,10 @@ use std::time::SystemTime;
 
 use anyhow::Context;
 use serde_json::Value;
+use vatra_client::Error;
 use vatra_node::privileges::as_owner;
 
 use super::{ImportArgs, import_file};
-use crate::cli::api::ApiError;
 use crate::cli::exit::{Exit, usage};
 use crate::cli::print::{self, Printer};
 use crate::cli::target::Target;
@@ -125,14 +125,14 @@ fn import_one(args: &ImportArgs, target: &Target, file: &Path, out: &mut Printer
     let tally = match outcome.with_context(|| file.display().to_string()) {
         Ok(tally) => tally,
         Err(error) => {
-            let is_retried = match error.downcast_ref::<ApiError>() {
-                Some(ApiError::Problem(problem)) => match problem.status {
+            let is_retried = match error.downcast_ref() {
+                Some(Error::Rejected(problem)) => match problem.status.as_u16() {
                     401 | 403 => return Err(error),
                     408 | 429 => true,
                     status => !(400..500).contains(&status),
                 },
+                Some(Error::Usage(_)) | None => false,
                 Some(_) => true,
-                None => false,
             };
             // An error that the file itself causes would recur, so wait until the file changes.
             let next = if is_retried { "retrying" } else { "skipping the file until it changes" };
