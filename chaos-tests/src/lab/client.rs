@@ -1,25 +1,28 @@
-//! A blocking client for a node's HTTP API.
+//! A blocking wrapper of `vatra-client` for black-box tests, which send any request and inspect the response as JSON.
 
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use serde_json::{Value, json};
-use ureq::Agent;
-use ureq::http::{Method, Request};
+use vatra_client::Config;
+use vatra_client::blocking::wait;
+use vatra_client::reqwest::Method;
+use vatra_client::reqwest::header::{HeaderMap, HeaderName};
 
 use super::stream::{Format, Start, StreamSubscriber};
 
 /// Default request timeout, in seconds.
 const REQUEST_SECONDS_MAX: u64 = 60;
 /// Maximum size of a response body, in bytes.
-const RESPONSE_BYTES_MAX: u64 = 256 * 1024 * 1024;
+const RESPONSE_BYTES_MAX: usize = 256 * 1024 * 1024;
 
 /// An API client for one node, with a bearer token.
 #[derive(Clone, Debug)]
 pub struct Client {
-    agent: Agent,
-    address: SocketAddr,
+    /// Client without a token.
+    anonymous: vatra_client::Client,
+    timeout: Duration,
     token: String,
 }
 
@@ -82,17 +85,20 @@ impl Client {
 
     /// Creates a client whose requests time out after `seconds_max` seconds.
     pub(crate) fn with_timeout(address: SocketAddr, token: &str, seconds_max: u64) -> Client {
-        let config = Agent::config_builder()
-            .http_status_as_error(false)
-            .proxy(None)
-            .timeout_global(Some(Duration::from_secs(seconds_max)))
-            .build();
-        Client { agent: Agent::new_with_config(config), address, token: token.to_owned() }
+        let timeout = Duration::from_secs(seconds_max);
+        let config = Config { read_timeout: timeout, ..Config::default() };
+        let anonymous = vatra_client::Client::with_config(&[&format!("http://{address}")], config);
+        Client { anonymous: anonymous.expect("a socket address forms a valid URL"), timeout, token: token.to_owned() }
+    }
+
+    /// Returns the typed client with the same node and token. Run its calls with [`wait`].
+    pub fn typed(&self) -> anyhow::Result<vatra_client::Client> {
+        Ok(if self.token.is_empty() { self.anonymous.clone() } else { self.anonymous.with_token(&self.token)? })
     }
 
     /// Returns the base URL of the node's API.
     pub fn url(&self) -> String {
-        format!("http://{}", self.address)
+        self.anonymous.url().to_owned()
     }
 
     /// Returns the bearer token.
@@ -110,7 +116,7 @@ impl Client {
         self.send_with(method, path, &[("content-type", content_type)], body)
     }
 
-    /// Sends a request with custom headers. An empty `body` is omitted.
+    /// Sends a request with custom headers.
     pub fn send_with(
         &self,
         method: Method,
@@ -118,28 +124,25 @@ impl Client {
         headers: &[(&str, &str)],
         body: Vec<u8>,
     ) -> anyhow::Result<HttpResponse> {
-        let mut request = Request::builder().method(method).uri(format!("{}{path}", self.url()));
-        if !self.token.is_empty() {
-            request = request.header("authorization", format!("Bearer {}", self.token));
-        }
-        for (name, value) in headers {
-            request = request.header(*name, *value);
-        }
-        let response =
-            if body.is_empty() { self.agent.run(request.body(())?) } else { self.agent.run(request.body(body)?) };
-        let mut response = response.with_context(|| format!("{}{path}", self.url()))?;
-        let header = |name: &str| {
-            response.headers().get(name).and_then(|value| value.to_str().ok()).unwrap_or_default().to_owned()
+        let headers = headers.iter().map(|(name, value)| Ok((name.parse::<HeaderName>()?, value.parse()?)));
+        let headers: HeaderMap = headers.collect::<anyhow::Result<_>>()?;
+        let exchange = async {
+            let mut response = self.typed()?.request(method, path, headers, body.into()).await?;
+            let text = String::from_utf8(response.bytes(RESPONSE_BYTES_MAX).await?.into())?;
+            let header = |name: &str| {
+                response.headers().get(name).and_then(|value| value.to_str().ok()).unwrap_or_default().to_owned()
+            };
+            anyhow::Ok(HttpResponse {
+                status: response.status().as_u16(),
+                content_type: header("content-type"),
+                etag: header("etag"),
+                added_last: header("x-taxii-date-added-last"),
+                tlp: header("vatra-tlp"),
+                text,
+            })
         };
-        let (content_type, etag) = (header("content-type"), header("etag"));
-        Ok(HttpResponse {
-            status: response.status().as_u16(),
-            content_type,
-            etag,
-            added_last: header("x-taxii-date-added-last"),
-            tlp: header("vatra-tlp"),
-            text: response.body_mut().with_config().limit(RESPONSE_BYTES_MAX).read_to_string()?,
-        })
+        wait(async { tokio::time::timeout(self.timeout, exchange).await? })
+            .with_context(|| format!("{}{path}", self.url()))
     }
 
     /// Sends a `GET` request.
@@ -252,12 +255,12 @@ impl Client {
 
     /// Subscribes to the node's event stream as server-sent events.
     pub fn follow(&self, start: Start) -> anyhow::Result<StreamSubscriber> {
-        StreamSubscriber::open(self.address, &self.token, Format::Sse, &start)
+        StreamSubscriber::open(&self.url(), &self.token, Format::Sse, &start)
     }
 
     /// Subscribes to the node's event stream as NDJSON.
     pub fn follow_lines(&self, start: Start) -> anyhow::Result<StreamSubscriber> {
-        StreamSubscriber::open(self.address, &self.token, Format::Ndjson, &start)
+        StreamSubscriber::open(&self.url(), &self.token, Format::Ndjson, &start)
     }
 }
 

@@ -1,16 +1,20 @@
 //! An event stream subscriber that runs on its own thread and records the arrival time of each event.
 //!
-//! It speaks HTTP/1.1 over a plain socket, so that another thread can shut it down and no client library distorts the
-//! timing.
+//! Each subscriber drives its own connection. No other thread delays an event, and a paused subscriber stops reading from
+//! its socket.
 
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{Shutdown, SocketAddr, TcpStream};
+use std::io::{self, BufRead, BufReader, Cursor, Read};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 use serde_json::Value;
+use tokio::runtime::Runtime;
+use tokio::sync::Notify;
+use vatra_client::reqwest::Method;
+use vatra_client::reqwest::header::{ACCEPT, HeaderMap};
+use vatra_client::{Config, Download};
 
 use super::lock;
 
@@ -18,8 +22,8 @@ use super::lock;
 const EVENTS_MAX: usize = 1_000_000;
 /// Maximum length of a line in the stream, in bytes.
 const LINE_BYTES_MAX: u64 = 4 * 1024 * 1024;
-/// Timeout for connecting to the node.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time without data after which a stream ends. It exceeds the time for which any scenario suspends a node.
+const READ_TIMEOUT: Duration = Duration::from_secs(24 * 3_600);
 
 /// The position at which a stream starts.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -76,44 +80,45 @@ type Incoming = Arc<(Mutex<StreamState>, Condvar)>;
 
 /// A subscriber to a node's event stream. Dropping it closes the connection.
 pub struct StreamSubscriber {
-    socket: TcpStream,
+    stop: Arc<Notify>,
     state: Incoming,
     thread: Option<JoinHandle<()>>,
 }
 
 impl StreamSubscriber {
     /// Subscribes to the stream and waits for the response headers.
-    pub fn open(address: SocketAddr, token: &str, format: Format, start: &Start) -> anyhow::Result<StreamSubscriber> {
+    pub fn open(url: &str, token: &str, format: Format, start: &Start) -> anyhow::Result<StreamSubscriber> {
         let (path, media) = match format {
             Format::Sse => ("/api/v1/stream", "text/event-stream"),
             Format::Ndjson => ("/api/v1/stream.ndjson", "application/x-ndjson"),
         };
-        let (query, last) = match (start, format) {
-            (Start::First, _) => ("?from=start".to_owned(), String::new()),
-            (Start::Now, _) => ("?from=now".to_owned(), String::new()),
-            (Start::Query(parameters), _) => (format!("?{parameters}"), String::new()),
-            (Start::After(cursor), Format::Sse) => (String::new(), format!("Last-Event-ID: {cursor}\r\n")),
-            (Start::After(cursor), Format::Ndjson) => (format!("?cursor={cursor}"), String::new()),
+        let mut headers = HeaderMap::from_iter([(ACCEPT, media.parse()?)]);
+        let query = match (start, format) {
+            (Start::First, _) => "?from=start".to_owned(),
+            (Start::Now, _) => "?from=now".to_owned(),
+            (Start::Query(parameters), _) => format!("?{parameters}"),
+            (Start::After(cursor), Format::Ndjson) => format!("?cursor={cursor}"),
+            (Start::After(cursor), Format::Sse) => {
+                headers.insert("last-event-id", cursor.parse()?);
+                String::new()
+            }
         };
-        let mut socket = TcpStream::connect_timeout(&address, CONNECT_TIMEOUT).with_context(|| address.to_string())?;
-        socket.set_nodelay(true)?;
-        write!(
-            socket,
-            "GET {path}{query} HTTP/1.1\r\nHost: {address}\r\nAuthorization: Bearer {token}\r\n\
-             Accept: {media}\r\n{last}\r\n"
-        )?;
-        let mut reader = BufReader::with_capacity(256 * 1024, socket.try_clone()?);
-        let chunked = read_head(&mut reader)?;
-        let state: Incoming = Arc::default();
+        let config = Config { read_timeout: READ_TIMEOUT, ..Config::default() };
+        let client = vatra_client::Client::with_config(&[url], config)?.with_token(token)?;
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let download = runtime.block_on(async {
+            let mut download = client.request(Method::GET, &format!("{path}{query}"), headers, "".into()).await?;
+            if download.status() != 200 {
+                let body = download.bytes(LINE_BYTES_MAX as usize).await?;
+                bail!("event stream request failed: {}: {}", download.status(), String::from_utf8_lossy(&body));
+            }
+            Ok(download)
+        })?;
+        let (stop, state) = (Arc::default(), Incoming::default());
+        let body = Body { download, unread: Cursor::default(), stop: Arc::clone(&stop), runtime };
         let shared = Arc::clone(&state);
-        let thread = std::thread::Builder::new().name(format!("follow {address}")).spawn(move || {
-            let ended = match chunked {
-                true => {
-                    let body = Chunks { inner: reader, left: 0 };
-                    read_events(BufReader::with_capacity(256 * 1024, body), format, &shared)
-                }
-                false => read_events(reader, format, &shared),
-            };
+        let thread = std::thread::Builder::new().name(format!("follow {url}")).spawn(move || {
+            let ended = read_events(BufReader::with_capacity(256 * 1024, body), format, &shared);
             let reason = match ended {
                 Ok(()) => "the node closed the stream".to_owned(),
                 Err(error) => format!("{error:#}"),
@@ -121,7 +126,7 @@ impl StreamSubscriber {
             lock(&shared.0).ended = Some(reason);
             shared.1.notify_all();
         })?;
-        Ok(StreamSubscriber { socket, state, thread: Some(thread) })
+        Ok(StreamSubscriber { stop, state, thread: Some(thread) })
     }
 
     /// Pauses reading for `pause` after each event, to simulate a slow consumer.
@@ -197,31 +202,11 @@ impl StreamSubscriber {
 impl Drop for StreamSubscriber {
     fn drop(&mut self) {
         self.pause_after_each(Duration::ZERO);
-        // Shutting the socket down unblocks the reader thread. An error means that it is already closed.
-        let _ended = self.socket.shutdown(Shutdown::Both);
+        self.stop.notify_one();
         if let Some(thread) = self.thread.take() {
             let _panicked = thread.join();
         }
     }
-}
-
-/// Reads the status line and headers, and returns whether the body uses chunked encoding.
-fn read_head(reader: &mut impl BufRead) -> anyhow::Result<bool> {
-    let status = next_line(reader)?.context("the node closed the connection before responding")?;
-    let code = status.split_ascii_whitespace().nth(1).unwrap_or_default().to_owned();
-    let mut chunked = false;
-    while let Some(line) = next_line(reader)? {
-        if line.is_empty() {
-            break;
-        }
-        chunked |= line.to_ascii_lowercase().starts_with("transfer-encoding: chunked");
-    }
-    if code != "200" {
-        let mut body = vec![0; 2_000];
-        let length = reader.read(&mut body)?;
-        bail!("event stream request failed: {status}: {}", String::from_utf8_lossy(&body[..length]));
-    }
-    Ok(chunked)
 }
 
 /// Reads one line without its terminator. Returns `None` at the end of the stream.
@@ -279,63 +264,46 @@ fn push_event(data: &str, cursor: String, shared: &Incoming) -> anyhow::Result<(
     Ok(())
 }
 
-/// Decoder for a response body with chunked transfer encoding.
-struct Chunks<R> {
-    inner: R,
-    left: usize,
+/// Blocking reader of a response body. It fails once `stop` is notified.
+struct Body {
+    download: Download,
+    unread: Cursor<Vec<u8>>,
+    stop: Arc<Notify>,
+    runtime: Runtime,
 }
 
-impl<R: BufRead> Read for Chunks<R> {
-    fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
-        if self.left == 0 {
-            let invalid = |message: String| std::io::Error::new(std::io::ErrorKind::InvalidData, message);
-            let mut line = next_line(&mut self.inner).map_err(|error| invalid(error.to_string()))?;
-            if line.as_deref() == Some("") {
-                // Skip the line break that terminates the previous chunk.
-                line = next_line(&mut self.inner).map_err(|error| invalid(error.to_string()))?;
-            }
-            let Some(line) = line else { return Ok(0) };
-            self.left =
-                usize::from_str_radix(&line, 16).map_err(|_| invalid(format!("invalid chunk size {line:?}")))?;
-            if self.left == 0 {
-                return Ok(0);
-            }
+impl Read for Body {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while self.unread.fill_buf()?.is_empty() {
+            let chunk = self.runtime.block_on(async {
+                tokio::select! {
+                    biased;
+                    () = self.stop.notified() => Err(io::Error::other("the subscriber was dropped")),
+                    chunk = self.download.chunk() => chunk.map_err(io::Error::other),
+                }
+            });
+            let Some(chunk) = chunk? else { return Ok(0) };
+            self.unread = Cursor::new(chunk.into());
         }
-        let limit = buffer.len().min(self.left);
-        let length = self.inner.read(&mut buffer[..limit])?;
-        self.left -= length;
-        Ok(length)
+        self.unread.read(buffer)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use std::io::Write;
+    use std::net::TcpListener;
 
-    fn parse_events(text: &str, chunk: Option<usize>) -> Vec<Event> {
-        let shared: Incoming = Arc::default();
-        match chunk {
-            None => read_events(text.as_bytes(), Format::Sse, &shared).unwrap(),
-            Some(size) => {
-                let mut bytes = Vec::new();
-                for part in text.as_bytes().chunks(size) {
-                    bytes.extend(format!("{:x}\r\n", part.len()).into_bytes());
-                    bytes.extend(part);
-                    bytes.extend(b"\r\n");
-                }
-                bytes.extend(b"0\r\n\r\n");
-                read_events(BufReader::new(Chunks { inner: &bytes[..], left: 0 }), Format::Sse, &shared).unwrap();
-            }
-        }
-        lock(&shared.0).events.clone()
-    }
+    use super::*;
 
     #[test]
     fn sse_parsing_is_independent_of_chunk_size() {
         let text = ": heartbeat\n\nevent: vatra.alert.created\nid: s.1\ndata: {\"type\":\"vatra.alert.created\",\ndata: \"subject\":\"ab\"}\n\nid: s.2\n\ndata:{\"type\":\"x\"}\n\n";
-        for chunk in [None, Some(1), Some(7), Some(4096)] {
-            let events = parse_events(text, chunk);
-            assert_eq!(events.len(), 2, "chunks of {chunk:?}");
+        for size in [1, 7, 4096] {
+            let shared = Incoming::default();
+            read_events(BufReader::with_capacity(size, text.as_bytes()), Format::Sse, &shared).unwrap();
+            let events = &lock(&shared.0).events;
+            assert_eq!(events.len(), 2, "chunks of {size}");
             assert_eq!((events[0].cursor.as_str(), events[0].subject.as_str()), ("s.1", "ab"));
             assert!(events[0].is_new_alert());
             assert_eq!((events[1].cursor.as_str(), events[1].kind.as_str()), ("s.2", "x"));
@@ -344,8 +312,14 @@ mod tests {
 
     #[test]
     fn error_status_is_reported_with_body() {
-        let mut reader = BufReader::new(&b"HTTP/1.1 401 Unauthorized\r\nx: y\r\n\r\nno token"[..]);
-        let error = read_head(&mut reader).unwrap_err().to_string();
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        std::thread::spawn(move || {
+            let (mut socket, _) = listener.accept().unwrap();
+            BufReader::new(&socket).lines().find(|line| line.as_ref().unwrap().is_empty());
+            socket.write_all(b"HTTP/1.1 401 Unauthorized\r\ncontent-length: 8\r\n\r\nno token").unwrap();
+        });
+        let error = StreamSubscriber::open(&url, "t0ken", Format::Sse, &Start::Now).err().unwrap().to_string();
         assert!(error.contains("401") && error.contains("no token"), "{error}");
     }
 }

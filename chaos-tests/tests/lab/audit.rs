@@ -7,7 +7,7 @@ use anyhow::{Context, Result};
 use chaos_tests::lab::receiver::Receiver;
 use chaos_tests::lab::{Client, HttpResponse, Lab, LabConfig, Start, text};
 use serde_json::{Value, json};
-use ureq::http::Method;
+use vatra_client::reqwest::Method;
 
 use crate::erasure::vatra;
 

@@ -8,7 +8,7 @@ use anyhow::{Context, ensure};
 use chaos_tests::corpus::Corpus;
 use chaos_tests::lab::{Lab, LabConfig};
 use serde_json::{Value, json};
-use ureq::http::Method;
+use vatra_client::reqwest::Method;
 
 /// Returns a valid alert with the fields in `changes` replaced. A null value removes the field.
 fn alert_with(changes: Value) -> String {

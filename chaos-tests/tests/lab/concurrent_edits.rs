@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use chaos_tests::lab::{Client, Lab, LabConfig, Start, text};
 use serde_json::{Value, json};
-use ureq::http::Method;
+use vatra_client::reqwest::Method;
 
 const SECONDS_MAX: u64 = 40;
 

@@ -3,7 +3,7 @@
 use anyhow::Result;
 use chaos_tests::lab::{Lab, LabConfig, Start, Topology, text};
 use serde_json::json;
-use ureq::http::Method;
+use vatra_client::reqwest::Method;
 
 use crate::erasure::{alert, vatra};
 

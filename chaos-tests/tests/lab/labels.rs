@@ -6,7 +6,7 @@ use std::fs;
 
 use chaos_tests::lab::{Client, Lab, LabConfig, Start, text};
 use serde_json::{Value, json};
-use ureq::http::Method;
+use vatra_client::reqwest::Method;
 
 const SECONDS_MAX: u64 = 30;
 const UA: usize = 0;

@@ -14,7 +14,7 @@ use proptest::prelude::*;
 use proptest::strategy::ValueTree;
 use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
 use serde_json::json;
-use ureq::http::Method;
+use vatra_client::reqwest::Method;
 use vatra_model::schema::enums::Tlp;
 
 use crate::site_lab::{SECONDS_MAX, SiteLab, alert, has_seen, put_sink};

@@ -6,7 +6,7 @@ use anyhow::Result;
 use chaos_tests::clients::{browser_command, run};
 use chaos_tests::lab::{Lab, LabConfig};
 use serde_json::{Value, json};
-use ureq::http::Method;
+use vatra_client::reqwest::Method;
 
 use crate::erasure::{alert, vatra};
 use crate::exercises::lab_with_exercise;

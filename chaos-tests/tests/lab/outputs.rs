@@ -1,6 +1,7 @@
 //! Integrations: feeds, TAXII and sinks against real third-party software, and the Python and Rust clients.
 
-use std::io::{BufRead, BufReader};
+use std::collections::BTreeSet;
+use std::io::{BufRead, BufReader, Read};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
@@ -9,7 +10,13 @@ use chaos_tests::clients::{run, scripts_dir, tools_dir};
 use chaos_tests::lab::receiver::Receiver;
 use chaos_tests::lab::{Lab, LabConfig, text};
 use serde_json::{Value, json};
-use ureq::http::Method;
+use vatra_client::blocking::{body_from, wait};
+use vatra_client::reqwest::Method;
+use vatra_client::types::{Event, EventData, StreamParameters, StreamStart, SubscriptionName};
+use vatra_client::{Client, Error, Events, routes};
+use vatra_model::draft::AlertDraft;
+use vatra_model::schema::enums::{AlertKind, Sector, Severity, Tlp};
+use vatra_model::view::View;
 
 const SECONDS_MAX: u64 = 45;
 
@@ -167,38 +174,106 @@ fn python_client_survives_node_kills() -> anyhow::Result<()> {
     Ok(())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn rust_client_survives_node_kills_and_receives_replay() -> anyhow::Result<()> {
+/// Returns a Rust client for the first node, whose first address refuses connections.
+fn rust_client(lab: &Lab) -> Result<Client, Error> {
+    Client::new(&["http://127.0.0.1:1", &lab.client(0).url()], lab.client(0).token())
+}
+
+fn draft(title: &str, severity: Severity) -> AlertDraft {
+    AlertDraft::new(AlertKind::Outage, title.to_owned(), severity, vec![Sector::Energy], Tlp::Green)
+}
+
+fn follow_named(client: &Client, name: &str) -> Events {
+    client.follow(StreamParameters { name: Some(SubscriptionName(name.to_owned())), ..StreamParameters::default() })
+}
+
+/// Waits for the next event. The outer error is a timeout.
+fn next_event(events: &mut Events) -> anyhow::Result<Result<Event, Error>> {
+    Ok(wait(async { tokio::time::timeout(Duration::from_secs(SECONDS_MAX), events.next()).await })?)
+}
+
+fn is_severe(event: &Event) -> bool {
+    matches!(&event.data, EventData::Record(View::Alert(alert)) if alert.severity == Severity::Severe)
+}
+
+#[test]
+fn rust_client_fails_over_publishes_once_and_reports_problems() -> anyhow::Result<()> {
+    let lab = lab()?;
+    assert_eq!(wait(rust_client(&lab)?.send(routes::ReadStatus {}))?.status.name, lab.node(0).name());
+
+    let client = rust_client(&lab)?;
+    let first = wait(client.publish("key", draft("Grid", Severity::Severe)))?;
+    let second = wait(client.publish("key", draft("Grid", Severity::Severe)))?;
+    assert_eq!((first.created, second.created, second.id), (true, false, first.id));
+    assert_eq!(lab.client(0).alert_count()?, 1);
+
+    let invalid = wait(client.publish("long", draft(&"x".repeat(1_000), Severity::Minor)));
+    let Err(Error::Rejected(problem)) = invalid else { panic!("expected a problem: {invalid:?}") };
+    assert_eq!((problem.status.as_u16(), problem.field.as_deref()), (422, Some("title")));
+
+    // The node closes the connection while the client is still writing.
+    let bytes = 1 << 30;
+    let oversized = wait(lab.client(0).typed()?.import_bundle(body_from(std::io::repeat(0).take(bytes)), bytes));
+    let Err(Error::Rejected(problem)) = oversized else { panic!("expected a problem: {oversized:?}") };
+    assert_eq!((problem.status.as_u16(), problem.field.as_deref()), (413, Some("limits.bundle_mib")));
+    Ok(())
+}
+
+#[test]
+fn rust_client_resumes_after_last_received_or_acknowledged_event() -> anyhow::Result<()> {
+    let mut lab = lab()?;
+    lab.cli(0).run(["subscription", "add", "siem", "--for", "admin"])?.expect_code(0)?;
+    let client = rust_client(&lab)?;
+    let publish = |title| wait(client.publish(title, draft(title, Severity::Minor))).map(|receipt| Some(receipt.id));
+    let (first, second) = (publish("first")?, publish("second")?);
+
+    let mut named = follow_named(&client, "siem");
+    let event = next_event(&mut named)??;
+    assert_eq!(event.subject, first);
+    assert!(wait(named.acknowledge(&event))?);
+    drop(named);
+    assert_eq!(next_event(&mut follow_named(&client, "siem"))??.subject, second);
+
+    let mut events = client.follow(StreamParameters { from: Some(StreamStart::Beginning), ..Default::default() });
+    assert_eq!([next_event(&mut events)??.subject, next_event(&mut events)??.subject], [first, second]);
+    lab.node_mut(0).kill()?;
+    lab.start(0)?;
+    let third = publish("third")?;
+    assert_eq!(next_event(&mut events)??.subject, third);
+    Ok(())
+}
+
+#[test]
+fn rust_client_survives_node_kills_and_receives_replay() -> anyhow::Result<()> {
     let mut lab = lab()?;
     lab.cli(0).run(["subscription", "add", "siem", "--for", "admin", "--filter", "severity=severe"])?.expect_code(0)?;
-    let client = vatra_client::Client::new(&["http://127.0.0.1:1", &lab.client(0).url()], lab.client(0).token(), None)?;
-    assert!(matches!(client.publish("bad", &json!({})).await, Err(vatra_client::Error::Rejected { status: 422, .. })));
-    let mut events = client.follow("siem", &[]);
-    let publishing = tokio::spawn(async move {
-        for number in 0..120 {
-            client.publish(&number.to_string(), &alert(&number.to_string(), ["minor", "severe"][number % 2])).await?;
-        }
-        anyhow::Ok(())
+    let client = rust_client(&lab)?;
+    let mut events = follow_named(&client, "siem");
+    let publishing = std::thread::spawn(move || {
+        (0..120).try_for_each(|number| {
+            let (key, severity) = (number.to_string(), [Severity::Minor, Severity::Severe][number % 2]);
+            wait(client.publish(&key, draft(&key, severity))).map(drop)
+        })
     });
-    let (mut received, deadline) = (std::collections::BTreeSet::new(), Duration::from_secs(SECONDS_MAX));
+    let mut received = BTreeSet::new();
     while received.len() < 60 {
-        let event = tokio::time::timeout(deadline, events.next()).await??;
-        assert_eq!(event.data["severity"], "severe");
-        events.acknowledge(&event).await?;
+        let event = next_event(&mut events)??;
+        assert!(is_severe(&event), "{event:?}");
+        wait(events.acknowledge(&event))?;
         if received.insert(event.subject) && received.len() % 25 == 5 {
             lab.node_mut(0).kill()?;
             lab.start(0)?;
         }
     }
-    publishing.await??;
+    publishing.join().expect("the publisher panicked")?;
     assert_eq!(lab.client(0).alert_count()?, 120);
     lab.cli(0).run(["subscription", "replay", "siem", "--from-start"])?.expect_code(0)?;
     while !received.is_empty() {
-        received.remove(&tokio::time::timeout(deadline, events.next()).await??.subject);
+        received.remove(&next_event(&mut events)??.subject);
     }
     lab.cli(0).run(["subscription", "remove", "siem"])?.expect_code(0)?;
-    while let Ok(event) = tokio::time::timeout(deadline, events.next()).await? {
-        assert_eq!(event.data["severity"], "severe", "the subscription was recreated without its filter");
+    while let Ok(event) = next_event(&mut events)? {
+        assert!(is_severe(&event), "the subscription was recreated without its filter");
     }
     Ok(())
 }

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use chaos_tests::lab::{Lab, LabConfig, Topology, text};
 use serde_json::{Value, json};
-use ureq::http::Method;
+use vatra_client::reqwest::Method;
 
 const SECONDS_MAX: u64 = 20;
 const UA: usize = 0;

@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, Result};
 use chaos_tests::lab::{Client, Lab, LabConfig, text};
 use serde_json::{Value, json};
-use ureq::http::Method;
+use vatra_client::reqwest::Method;
 
 use crate::erasure::{alert, vatra};
 use crate::exercises::lab_with_exercise;

@@ -6,7 +6,7 @@ use chaos_tests::lab::receiver::Receiver;
 use chaos_tests::lab::stream::{Event, Start};
 use chaos_tests::lab::text;
 use serde_json::{Value, json};
-use ureq::http::Method;
+use vatra_client::reqwest::Method;
 
 use crate::site_lab::{SECONDS_MAX, SiteLab, alert, has_seen, put_sink};
 

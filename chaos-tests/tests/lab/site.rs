@@ -8,7 +8,7 @@ use chaos_tests::corpus::Corpus;
 use chaos_tests::lab::receiver::Receiver;
 use chaos_tests::lab::{Lab, LabConfig, text};
 use serde_json::{Value, json};
-use ureq::http::Method;
+use vatra_client::reqwest::Method;
 
 const SECONDS_MAX: u64 = 30;
 

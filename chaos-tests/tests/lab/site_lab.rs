@@ -7,7 +7,7 @@ use anyhow::Context;
 use chaos_tests::lab::receiver::Receiver;
 use chaos_tests::lab::{Client, HttpResponse, Lab, LabConfig, text};
 use serde_json::{Value, json};
-use ureq::http::Method;
+use vatra_client::reqwest::Method;
 
 pub(crate) const SECONDS_MAX: u64 = 60;
 

@@ -6,7 +6,7 @@ use anyhow::ensure;
 use chaos_tests::lab::{Client, Lab, LabConfig, text};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
-use ureq::http::Method;
+use vatra_client::reqwest::Method;
 
 fn alert(title: &str) -> Value {
     json!({"kind": "outage", "title": title, "severity": "minor", "sectors": ["energy"], "tlp": "green"})

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use serde_json::{Value, json};
-use ureq::http::Method;
+use vatra_client::reqwest::Method;
 use vatra_model::Class;
 
 use super::history::{Alert, Event, Reader, Verb, Write, mark_in};

@@ -230,7 +230,7 @@ impl Machine {
             Some(Damage::None) | None => {}
         }
         let response = self.client.send(
-            ureq::http::Method::POST,
+            vatra_client::reqwest::Method::POST,
             "/api/v1/bundle/import",
             "application/vnd.vatra.bundle",
             bundle,

@@ -2,7 +2,7 @@
 
 use chaos_tests::lab::{Client, text};
 use serde_json::{Value, json};
-use ureq::http::Method;
+use vatra_client::reqwest::Method;
 
 use super::{UA, lone_node, token, wait_audited};
 
