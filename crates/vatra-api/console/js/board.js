@@ -121,7 +121,6 @@ export function openBoard(main, _, search) {
   }
 
   function emptyState() {
-    if (state.isPartial) return h('p', rich('board.truncated', { command: h('code', 'vatra alert list') }));
     if (!list.table.hidden) return null;
     if (!state.isLoaded) return h('p', t('board.loading'));
     const showAll = () => { clearFilters(); search.value = ''; render(); };

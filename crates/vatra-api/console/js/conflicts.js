@@ -22,7 +22,7 @@ export function conflictsSection(alert, resolve) {
     return h('div', { class: 'value' },
       h('p', h('bdi', value === null ? h('i', text) : highlightDifferences(text, otherTexts))),
       resolve && h('button', { 'aria-label': buttonLabel, onclick: () => resolve(field, value) }, t('conflicts.use')),
-      h('small', separated(' · ', `${member}, ${formatTime(at)}`, isShown && t('conflicts.current'))));
+      h('small', separated(' · ', separated(', ', member, at && formatTime(at)), isShown && t('conflicts.current'))));
   };
   const hint = resolve ? t('conflicts.chooseHint') : t('conflicts.readOnlyHint', { members: formatList(alert.writers) });
   return h('section', { class: 'conflicts', 'aria-label': t('conflicts.label') },

@@ -58,7 +58,7 @@ export async function start() {
 export function stop() {
   running?.abort();
   running = null;
-  Object.assign(state, { me: null, alerts: new Map(), contacts: new Map(), isLoaded: false, isPartial: false });
+  Object.assign(state, { me: null, alerts: new Map(), contacts: new Map(), isLoaded: false });
 }
 
 async function pollStatus(signal) {
@@ -119,17 +119,15 @@ async function followStream(signal) {
 
 async function loadBoard(signal) {
   const alerts = new Map();
-  let isPartial = false;
   for await (const page of fetchPages(`/board?limit=1000&${REALMS}`)) {
     if (signal.aborted) return;
     for (const item of page.items) alerts.set(item.id, withDefaults(item));
-    isPartial = page.more && !page.next;
     // Show the first page while the others load.
     if (!state.isLoaded) state.alerts = alerts;
     emit(changes => { changes.isReloaded = true; });
   }
   if (signal.aborted) return;
-  Object.assign(state, { alerts, isPartial, isLoaded: true });
+  Object.assign(state, { alerts, isLoaded: true });
   // These alerts may have arrived while the stream was disconnected, so raise alarms for them.
   emit(changes => {
     changes.isReloaded = true;

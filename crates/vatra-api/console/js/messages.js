@@ -133,7 +133,6 @@ export const MESSAGES = {
   'board.latestResponse': 'Latest response',
   'board.exerciseGroup': 'EXERCISE {name} (not real)',
   'board.loading': 'Loading alerts…',
-  'board.truncated': 'Not all active alerts are shown. Run {command} for the full list.',
   'board.noMatches': 'No active alerts match the filters.',
   'board.clearFilters': 'Clear filters',
   'board.empty': 'No active alerts.',

@@ -34,6 +34,7 @@ export function responseForm(id, currentAlert) {
   async function send(event) {
     event.preventDefault();
     const alert = currentAlert();
+    if (!alert) return setChildren(problem, t('alert.loading'));
     const { outlook, text, ...rest } = enteredValues();
     // The API replaces `impact` as a whole, so its unchanged parts must be sent again.
     const impact = { ...alert.responses[ownMember()]?.impact, sectors: alert.sectors, ...(outlook && { outlook }),

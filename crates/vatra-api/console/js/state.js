@@ -21,8 +21,6 @@ const state = {
   /** Active alerts by ID. */
   alerts: new Map(),
   isLoaded: false,
-  /** True if the node truncated the list of active alerts. */
-  isPartial: false,
   contacts: new Map(),
   /** Assignments at this site, by alert ID. */
   claims: new Map(),

@@ -54,8 +54,10 @@ export function formatAgo(timestamp) {
 export const formatSeconds = seconds => (seconds < 90 ? t('duration.seconds', { seconds })
   : t('duration.minutes', { minutes: Math.round(seconds / 60) }));
 
-/** Returns the current time in a time zone as `{ time: '16:47', offset: 'UTC+2', isNight }`, or null if it is invalid. */
+/** Returns the current time in a time zone as `{ time: '16:47', offset: 'UTC+2', isNight }`, or null without a valid zone. */
 export function localTime(zone) {
+  // Without a zone, `Intl` would use the browser's.
+  if (!zone) return null;
   try {
     // The locale is fixed because the parts are parsed below.
     const parts = new Intl.DateTimeFormat('en-GB',
