@@ -12,7 +12,9 @@ import { pad } from './time.js';
 const TONE_HZ = 880;
 const TONE_S = .35;
 
+/** @type {AudioContext | null} */
 let audio = null;
+/** @param {string} name */
 const isOn = name => getPreference(name) === 'on';
 const canNotify = () => 'Notification' in window && Notification.permission === 'granted';
 
@@ -44,6 +46,10 @@ function playTone() {
   tone.stop(start + TONE_S);
 }
 
+/**
+ * @param {Alert} alert
+ * @param {boolean} isReminder
+ */
 function notify(alert, isReminder) {
   if (!isOn('notify') || !canNotify()) return;
   const title = t('notification.alert', { member: nameOf(alert.owner), severity: label('severity', alert.severity) });
@@ -61,15 +67,20 @@ function isQuiet() {
   return from <= to ? from <= time && time < to : time >= from || time < to;
 }
 
-/** Raises the enabled alarms for alerts from other members. Exercise alerts raise none. */
+/**
+ * Raises the enabled alarms for alerts from other members. Exercise alerts raise none.
+ * @param {Alert[]} arrived
+ * @param {boolean} [isReminder]
+ */
 export function raiseAlarm(arrived, isReminder = false) {
   const alerts = arrived.filter(alert => !alert.exercise);
   const urgent = alerts.filter(alert => alert.class === 'flash');
   if (urgent.length) playTone();
   const rest = isOn('rest') && !isQuiet() ? alerts.filter(alert => alert.class !== 'flash') : [];
-  [...urgent, ...rest].slice(0, 5).forEach(alert => notify(alert, isReminder));
+  for (const alert of [...urgent, ...rest].slice(0, 5)) notify(alert, isReminder);
 }
 
+/** @type {Map<string, number>} */
 const remindedAt = new Map();
 let wasDisconnected = false;
 let disconnectReportedAt = 0;
@@ -93,19 +104,30 @@ function reportDisconnect() {
 export function remind() {
   reportDisconnect();
   const due = overdueAlerts().filter(({ id }) => Date.now() - (remindedAt.get(id) ?? 0) >= ESCALATION_MS);
-  due.forEach(({ id }) => remindedAt.set(id, Date.now()));
+  for (const { id } of due) remindedAt.set(id, Date.now());
   if (due.length) raiseAlarm(due, true);
 }
 
-/** Resumes suspended audio on a key press or click, then calls `onChange`. */
+/**
+ * Resumes suspended audio on a key press or click, then calls `onChange`.
+ * @param {() => void} onChange
+ */
 export function resumeAudioOnInput(onChange) {
   const resume = async () => { if (alarmState() === 'suspended') { await resumeAudio(); onChange(); } };
   for (const type of ['keydown', 'pointerdown']) document.addEventListener(type, resume, true);
 }
 
-/** Opens the alarm settings, which apply to this browser only. */
+/**
+ * Opens the alarm settings, which apply to this browser only.
+ * @param {() => void} onChange
+ */
 export function openAlarmSettings(onChange) {
   const problem = errorLine();
+  /**
+   * @param {string} name
+   * @param {string} text
+   * @param {(box: HTMLInputElement) => Promise<void>} [onToggle]
+   */
   const option = (name, text, onToggle) => {
     const box = h('input', { type: 'checkbox', checked: isOn(name), onchange: async () => {
       setPreference(name, box.checked ? 'on' : 'off');
@@ -114,9 +136,16 @@ export function openAlarmSettings(onChange) {
     } });
     return h('label', { class: 'check' }, box, text);
   };
+  /**
+   * @param {string} name
+   * @param {string} text
+   * @param {string} fallback
+   */
   const timeInput = (name, text, fallback) => h('input', { type: 'time', 'aria-label': text,
     value: getPreference(name) ?? fallback, onchange: event => setPreference(name, event.target.value) });
+  /** @param {HTMLInputElement} box */
   const previewTone = async box => { if (box.checked) { await resumeAudio(); playTone(); } };
+  /** @param {HTMLInputElement} box */
   const requestPermission = async box => {
     setChildren(problem);
     if (!box.checked || canNotify()) return;

@@ -1,8 +1,8 @@
 // Dialogs for responding to an alert (`a`, then one more key), and for resolving or withdrawing it.
 
-import state, { isUnacknowledged, nameOf, ownMember, readOnlyReason } from './state.js';
+import { currentUser, isUnacknowledged, nameOf, ownMember, readOnlyReason } from './state.js';
 import { h, kbd, separated, setChildren } from './dom.js';
-import { request } from './api.js';
+import { isStaleWrite, messageOf, request } from './api.js';
 import { errorLine, openDialog } from './dialog.js';
 import { ASSESSMENTS } from './enums.js';
 import { rich, t } from './i18n.js';
@@ -11,13 +11,22 @@ import { textOf } from './language.js';
 import { formatTime } from './time.js';
 import { toast } from './toast.js';
 
-/** Updates this member's response. Omitted fields keep their values. */
-export const sendResponse = (id, fields) => request('PUT', `/alerts/${id}/response`, { body: fields });
+/**
+ * Updates this member's response. Omitted fields keep their values.
+ * @param {string} id
+ * @param {Api<'ResponseDraft'>} fields
+ */
+export const sendResponse = (id, fields) => request('PUT', '/alerts/{id}/response', { id, body: fields });
 
 /** Returns the response fields for an acknowledgement by the current user. */
-export const acknowledgement = () => ({ acknowledged: { by: state.me.name } });
+export const acknowledgement = () => ({ acknowledged: { by: currentUser().name } });
 
-/** Runs `write` and closes the dialog. If it fails, the dialog stays open and shows the error. */
+/**
+ * Runs `write` and closes the dialog. If it fails, the dialog stays open and shows the error.
+ * @param {HTMLDialogElement} dialog
+ * @param {HTMLElement} problem
+ * @param {() => Promise<void>} write
+ */
 async function submit(dialog, problem, write) {
   if (dialog.classList.contains('busy')) return;
   dialog.classList.add('busy');
@@ -26,12 +35,16 @@ async function submit(dialog, problem, write) {
     await write();
     dialog.close();
   } catch (error) {
-    setChildren(problem, error.status === 412 ? t('end.stale') : error.message);
+    setChildren(problem, isStaleWrite(error) ? t('end.stale') : messageOf(error));
   } finally {
     dialog.classList.remove('busy');
   }
 }
 
+/**
+ * @param {Alert | undefined} alert
+ * @param {() => void} onClose
+ */
 export function openResponseDialog(alert, onClose) {
   if (!alert) return;
   const reason = readOnlyReason(alert);
@@ -41,11 +54,16 @@ export function openResponseDialog(alert, onClose) {
   // An alert must be acknowledged again after its severity is raised.
   const needsAck = alert.owner === ownMember() ? !previous?.acknowledged : isUnacknowledged(alert);
   const problem = errorLine();
+  /** @param {Api<'Assessment'> | null} assessment */
   const respond = assessment => submit(dialog, problem, async () => {
     await sendResponse(alert.id, { ...(needsAck && acknowledgement()), ...(assessment && { assessment }) });
     toast(assessment ? t('response.statusSet', { status: statusLabel(assessment), title })
       : t('response.acknowledged', { title }));
   });
+  /**
+   * @param {Api<'Assessment'>} assessment
+   * @param {number} index
+   */
   const choice = (assessment, index) => {
     const isPressed = String(previous?.assessment === assessment);
     return h('button', { type: 'button', 'aria-pressed': isPressed, onclick: () => respond(assessment) },
@@ -74,7 +92,12 @@ export function openResponseDialog(alert, onClose) {
   });
 }
 
-/** Opens the dialog that ends the alert version `etag`. `action` is `resolve` or `cancel`. */
+/**
+ * Opens the dialog that ends the alert version `etag`. `action` is `resolve` or `cancel`.
+ * @param {Alert} alert
+ * @param {string | null} etag
+ * @param {'resolve' | 'cancel'} action
+ */
 export function openEndDialog(alert, etag, action) {
   const { title } = alert;
   const text = action === 'resolve'
@@ -83,10 +106,11 @@ export function openEndDialog(alert, etag, action) {
   const reason = h('input', { id: 'reason', maxlength: 256, autocomplete: 'off' });
   const problem = errorLine();
   const body = () => (reason.value.trim() ? { reason: reason.value.trim() } : {});
+  /** @param {Event} event */
   const onSubmit = event => {
     event.preventDefault();
     submit(dialog, problem, async () => {
-      await request('POST', `/alerts/${alert.id}/${action}`, { body: body(), headers: { 'If-Match': etag } });
+      await request('POST', `/alerts/{id}/${action}`, { id: alert.id, body: body(), headers: { 'If-Match': etag } });
       toast(text.done);
     });
   };

@@ -1,15 +1,22 @@
 // Header of the alert page: severity, publisher, times, actions and warnings.
 
-import state, { isUnacknowledged, nameOf, ownMember, readOnlyReason } from './state.js';
+import state, { currentUser, isUnacknowledged, nameOf, ownMember, readOnlyReason } from './state.js';
 import { h, kbd } from './dom.js';
 import { formatList, label, rich, t } from './i18n.js';
 import { sealedBadge, severityIcon, tlpBadge } from './icons.js';
 import { languageName } from './language.js';
 import { formatAgo, formatTime } from './time.js';
 
+/**
+ * @param {string} text
+ * @param {string} [kind]
+ */
 const tag = (text, kind = '') => h('b', { class: `tag ${kind}` }, text);
 
-/** Renders the conditions that a reader must know about before relying on the alert. */
+/**
+ * Renders the conditions that a reader must know about before relying on the alert.
+ * @param {Alert} alert
+ */
 function warnings(alert) {
   const { outdated, answered } = alert.responses[ownMember()] ?? {};
   const isInactive = alert.status !== 'active' || alert.expired;
@@ -30,6 +37,10 @@ function warnings(alert) {
   ];
 }
 
+/**
+ * @param {Alert} alert
+ * @param {Child} language
+ */
 function summaryLine(alert, language) {
   const severity = label('severity', alert.severity);
   const assessment = [label('urgency', alert.urgency), label('certainty', alert.certainty)].filter(Boolean).join(' · ');
@@ -40,35 +51,51 @@ function summaryLine(alert, language) {
     h('span', t('alert.issued', { time: formatTime(alert.issued_at), ago: formatAgo(alert.issued_at) })),
     alert.onset && h('span', t('alert.onset', { time: formatTime(alert.onset) })),
     assessment && h('span',
-      alert.confidence > 0 ? t('alert.withConfidence', { assessment, percent: alert.confidence }) : assessment),
+      alert.confidence ? t('alert.withConfidence', { assessment, percent: alert.confidence }) : assessment),
     tlpBadge(alert.tlp), alert.audience && sealedBadge(alert.audience), language,
     h('span', { class: 'grow' }), h('span', { class: 'reference' }, rich('alert.reference', { code: alert.code })));
 }
 
-/** Names a language that the user may not read, or renders a toggle between the translation and the original. */
+/**
+ * Names a language that the user may not read, or renders a toggle between the translation and the original.
+ * @param {Alert} alert
+ * @param {AlertText} text
+ * @param {boolean} showsOriginal
+ * @param {() => void} onToggle
+ */
 function languageNote(alert, text, showsOriginal, onToggle) {
   if (showsOriginal) return h('button', { class: 'quiet', onclick: onToggle }, t('alert.showTranslation'));
+  if (!alert.lang) return null;
   if (text.isForeign) return h('span', t('tag.language', { language: languageName(alert.lang) }));
   return text.isTranslated && h('button', { class: 'quiet', onclick: onToggle },
     t('alert.showOriginal', { member: alert.owner, language: languageName(alert.lang) }));
 }
 
-/** Renders the current assignee and the button that changes the assignment. */
+/**
+ * Renders the current assignee and the button that changes the assignment.
+ * @param {Alert} alert
+ * @param {boolean} canAssign
+ * @param {AlertActions} actions
+ */
 function assignment(alert, canAssign, actions) {
   const claim = state.claims.get(alert.id);
-  const isMine = claim?.by === state.me.name;
+  const isMine = claim?.by === currentUser().name;
   const time = formatTime(claim?.since);
   return [
     claim && h('b', { class: 'tag' },
       isMine ? t('alert.assignedToYou', { time }) : t('alert.assignedTo', { name: claim.by, time })),
     canAssign && !isMine
-      && h('button', { title: t('alert.assignTooltip', { name: state.me.name }), onclick: actions.assign },
+      && h('button', { title: t('alert.assignTooltip', { name: currentUser().name }), onclick: actions.assign },
         claim ? t('alert.reassign') : t('alert.assign'), kbd('m')),
     canAssign && isMine && h('button', { onclick: actions.unassign }, t('alert.unassign')),
   ];
 }
 
-/** Renders the header. `actions` has the button handlers; `canWrite` is true if this member may edit the alert. */
+/**
+ * Renders the header. `actions` has the button handlers; `canWrite` is true if this member may edit the alert.
+ * @param {Alert} alert
+ * @param {{ text: AlertText, showsOriginal: boolean, canWrite: boolean, actions: AlertActions, formerRecipients: string[] }} page
+ */
 export function alertHeader(alert, { text, showsOriginal, canWrite, actions, formerRecipients }) {
   const needsAck = isUnacknowledged(alert);
   const isActive = alert.status === 'active' && !alert.expired;

@@ -10,10 +10,16 @@ import { formatDuration, formatTime } from './time.js';
 /** The history shows the delivery delay of a change if it exceeds this threshold. */
 const DELAY_THRESHOLD_MS = 60000;
 
-/** Renders the delivery status. `reach` is the response from `/alerts/{id}/reach`. */
+/**
+ * Renders the delivery status. `reach` is the response from `/alerts/{id}/reach`.
+ * @param {Alert} alert
+ * @param {Api<'Reach'> | null} reach
+ */
 export function deliverySection(alert, reach) {
   if (!reach) return null;
+  /** @param {string} member */
   const reachOf = member => reach.members.find(item => item.member === member);
+  /** @param {string} member */
   const canRead = member => reachOf(member)?.reads;
   const recipients = otherMembers().filter(canRead);
   const blocked = (alert.audience ?? []).filter(member => !canRead(member));
@@ -21,6 +27,7 @@ export function deliverySection(alert, reach) {
   const undelivered = recipients.filter(member => !reachOf(member)?.holds);
   const pending = undelivered.filter(member => !isUnreachable(member));
   const delivered = recipients.length - undelivered.length;
+  /** @param {string} code */
   const callout = code => {
     const { people, number, tlp } = onDuty(code);
     const member = nameOf(code);
@@ -40,19 +47,29 @@ export function deliverySection(alert, reach) {
     relays.length > 0 && h('p', { class: 'hint' }, t('delivery.relays', { members: formatList(relays) })));
 }
 
+/**
+ * Returns the field that an operation changed. An operation from a newer version has none.
+ * @param {Api<'HistoryOp'>} op
+ */
+const fieldOf = op => (op.op === 'unknown' ? undefined : op.field);
+/** @param {Api<'HistoryOp'> | undefined} op */
+const writtenValue = op => (op?.op === 'set' || op?.op === 'add' ? op.value : undefined);
+
+/** @param {(string | undefined)[]} fields */
 const fieldLabels = fields => [...new Set(fields)]
   .map(field => (field ? label('field', field) : t('history.unknownField'))).join(', ');
 
+/** @param {Api<'HistoryItem'>} item */
 function describeChange({ member, section, action, ops }) {
   if (!ops.length) return rich('history.changed', { member });
-  const fields = ops.map(op => op.field);
+  const fields = ops.map(fieldOf);
   if (section === 'core') {
     return action === 'create' ? rich('history.published', { member })
       : rich('history.changedFields', { member, fields: fieldLabels(fields) });
   }
-  const values = Object.fromEntries(ops.map(op => [op.field, op.value]));
+  const values = Object.fromEntries(ops.map(op => [fieldOf(op) ?? '', writtenValue(op)]));
   if (values.received_at) return rich('history.received', { member });
-  if (values.assessment) return rich('history.assessed', { member, status: statusLabel(values.assessment) });
+  if (values.assessment) return rich('history.assessed', { member, status: statusLabel(String(values.assessment)) });
   if (values.acknowledged) return rich('history.acknowledged', { member });
   const entered = fields.filter(field => field !== 'seen_at' && field !== 'answered');
   if (!entered.length) return rich('history.viewed', { member });
@@ -60,61 +77,97 @@ function describeChange({ member, section, action, ops }) {
     : rich('history.responded', { member, fields: fieldLabels(entered) });
 }
 
-/** Parses the JSON value of an operation. Another member's node may have written anything. */
+/**
+ * Parses the JSON value of an operation. Another member's node may have written anything.
+ * @param {Api<'HistoryOp'> | undefined} op
+ * @returns {Record<string, unknown>}
+ */
 function parseValue(op) {
   try {
-    return JSON.parse(op?.value) ?? {};
+    return JSON.parse(String(writtenValue(op))) ?? {};
   } catch {
     return {};
   }
 }
 
-/** Names the token behind a change, beside the unverified `name` that its request supplied. */
+/**
+ * Names the token behind a change, beside the unverified `name` that its request supplied.
+ * @param {Api<'HistoryItem'>} item
+ * @param {unknown} [name]
+ */
 function attribution({ member, token }, name) {
   if (!token) return null;
   return typeof name === 'string' && name !== token ? t('history.nameAndToken', { name, member, token })
     : t('history.token', { member, token });
 }
 
-/** Describes the timeline entries that a change added. The time of the change comes from its node, unlike theirs. */
-const timelineEvents = item => item.ops.filter(op => op.field === 'timeline').map(parseValue)
+/**
+ * Describes the timeline entries that a change added. The time of the change comes from its node, unlike theirs.
+ * @param {Api<'HistoryItem'>} item
+ */
+const timelineEvents = item => item.ops.filter(op => fieldOf(op) === 'timeline').map(parseValue)
   .filter(({ text }) => typeof text === 'string').map(({ at, author, text }) => ({
     at: item.at,
-    message: rich('history.timelineEntry', { author: typeof author === 'string' ? author : item.member, text }),
+    message: rich('history.timelineEntry', { author: typeof author === 'string' ? author : item.member, text: String(text) }),
     note: separated(' ', attribution(item) ?? `(${item.member})`,
       typeof at === 'string' && Math.abs(Date.parse(at) - Date.parse(item.at)) > DELAY_THRESHOLD_MS
         && t('history.statedTime', { time: formatTime(at) })),
+    delayMs: 0,
     isEvent: true,
   }));
 
-/** Renders an alert's changes and timeline entries, newest first. */
+/**
+ * Renders an alert's changes and timeline entries, newest first.
+ * @param {Api<'HistoryItem'>[]} items
+ */
 export function historySection(items) {
   // Skip changes that only add timeline entries, since those entries are listed themselves.
-  const changes = items.filter(item => !item.ops.length || item.ops.some(op => op.field !== 'timeline')).map(item => ({
+  const changes = items.filter(item => !item.ops.length || item.ops.some(op => fieldOf(op) !== 'timeline')).map(item => ({
     at: item.at,
     delayMs: Date.parse(item.received_at) - Date.parse(item.at),
     message: describeChange(item),
-    note: attribution(item, parseValue(item.ops.find(op => op.field === 'acknowledged')).by),
+    note: attribution(item, parseValue(item.ops.find(op => fieldOf(op) === 'acknowledged')).by),
     isEvent: item.section === 'core',
   }));
   const events = items.filter(item => item.section === 'core').flatMap(item => timelineEvents(item).reverse());
   const entries = [...changes, ...events].sort((a, b) => Date.parse(b.at) - Date.parse(a.at));
-  const row = ({ at, delayMs, message, note, isEvent }) => h('li', { class: isEvent && 'event' },
+  const rows = entries.map(({ at, delayMs, message, note, isEvent }) => h('li', { class: isEvent && 'event' },
     h('time', formatTime(at)),
     h('p', message, note && h('small', ' ', note),
-      delayMs > DELAY_THRESHOLD_MS && h('small', ' ', t('history.delay', { duration: formatDuration(delayMs) }))));
+      delayMs > DELAY_THRESHOLD_MS && h('small', ' ', t('history.delay', { duration: formatDuration(delayMs) })))));
   return entries.length > 0 && h('section', h('h2', t('history.title')),
-    h('ol', { class: 'history', tabindex: 0, 'aria-label': t('history.label') }, entries.map(row)));
+    h('ol', { class: 'history', tabindex: 0, 'aria-label': t('history.label') }, rows));
 }
 
-/** Renders the remaining fields. `indicators` are those loaded so far, and `loadAll` fetches the rest. */
+/**
+ * Renders the remaining fields. `indicators` are those loaded so far, and `loadAll` fetches the rest.
+ * @param {Alert} alert
+ * @param {Api<'Indicator'>[]} indicators
+ * @param {() => void} loadAll
+ */
 export function detailsSection(alert, indicators, loadAll) {
+  /**
+   * @param {string} name
+   * @param {Child} value
+   */
   const detail = (name, value) => (Array.isArray(value) ? value.length > 0 : value) && [h('dt', name), h('dd', value)];
+  /**
+   * @template T
+   * @param {T[] | undefined} items
+   * @param {(item: T) => Child} render
+   */
   const lines = (items, render) => (items ?? []).map(item => h('p', render(item)));
+  /**
+   * @param {string[] | undefined} items
+   * @param {(item: string) => string} [render]
+   */
   const joined = (items, render = String) => (items ?? []).map(render).join(', ');
+  /** @param {string[] | undefined} ids */
   const alertLinks = ids => lines(ids, id => h('a', { class: 'link', href: `#/alert/${id}` }, id));
+  /** @param {Api<'Attachment'>} attachment */
   const attachment = ({ name, size }) => t('details.attachment', { name, megabytes: Math.round(size / 1e5) / 10 });
   const remaining = alert.indicators_total - indicators.length;
+  /** @type {HTMLElement[]} */
   const indicatorLines = lines(indicators, item => [h('code', item.value ?? item.pattern), h('small', ` ${item.type}`)]);
   if (remaining > 0) indicatorLines.push(h('button', { onclick: loadAll }, t('details.showMore', { count: remaining })));
   return h('section', h('h2', t('details.title')), h('dl',

@@ -2,11 +2,11 @@
 
 import state, { bySeverityAndAge, isUnacknowledged, isUnreachable, nameOf, ownMember, progressOf, readOnlyReason,
   withDefaults } from './state.js';
-import { h, kbd, markdown, patch, setChildren } from './dom.js';
+import { h, kbd, markdown, patch, required, setChildren } from './dom.js';
 import { openEndDialog, openResponseDialog } from './alert-dialogs.js';
 import { alertHeader } from './alert-header.js';
 import { deliverySection, detailsSection, historySection } from './alert-sidebar.js';
-import { ApiError, NetworkError, fetchAll, request } from './api.js';
+import { ApiError, NetworkError, fetchAll, isStaleWrite, messageOf, request } from './api.js';
 import { conflictsSection } from './conflicts.js';
 import { formatList, label, rich, t } from './i18n.js';
 import { displayStatus, statusBadge, tlpText } from './icons.js';
@@ -19,16 +19,31 @@ import { membersByImpact, responseTable } from './response-table.js';
 import { formatTime } from './time.js';
 import { toast } from './toast.js';
 
+/**
+ * @param {HTMLElement} main
+ * @param {string} id
+ * @returns {View}
+ */
 export function openAlert(main, id) {
   /** Starts as the board's copy, and is replaced when the full alert has loaded. */
   let alert = state.alerts.get(id);
+  /** @type {string | null} */
   let etag = null;
+  /** @type {Api<'Reach'> | null} */
   let reach = null;
+  /** @type {Api<'HistoryItem'>[]} */
   let history = [];
+  /** @type {Api<'Indicator'>[] | null} */
   let indicators = null;
-  /** Members that received the superseded alert but are not recipients of this one. */
+  /**
+   * Members that received the superseded alert but are not recipients of this one.
+   * @type {string[]}
+   */
   let formerRecipients = [];
-  /** Fixed at the first render, so that later responses do not move the rows. */
+  /**
+   * Fixed at the first render, so that later responses do not move the rows.
+   * @type {string[] | null}
+   */
   let memberOrder = null;
   let showsOriginal = false;
   let isClosed = false;
@@ -45,15 +60,19 @@ export function openAlert(main, id) {
       sidebar)));
   setChildren(main, article);
 
-  const canWrite = () => etag !== null && alert.writers.includes(ownMember()) && !readOnlyReason(alert);
+  const canWrite = () => etag !== null && required(alert).writers.includes(ownMember()) && !readOnlyReason(alert);
   const claimToken = () => state.claims.get(id)?.token;
+  /** @type {AlertActions} */
   const actions = {
-    respond: () => openResponseDialog(alert, () => main.querySelector('#own-response')?.focus()),
-    end: action => openEndDialog(alert, etag, action),
-    readdress: () => openReaddressDialog(alert, etag),
+    respond: () => openResponseDialog(alert, () => document.getElementById('own-response')?.focus()),
+    end: action => openEndDialog(required(alert), etag, action),
+    readdress: () => openReaddressDialog(required(alert), etag),
     keepActive: () => resolveConflict('status', 'active'),
-    assign: () => changeAssignment('POST', `/alerts/${id}/claim`, { body: { takes_over: claimToken() ?? null } }),
-    unassign: () => changeAssignment('DELETE', `/alerts/${id}/claim?token=${claimToken()}`),
+    assign: () => changeAssignment(request('POST', '/alerts/{id}/claim', { id, body: { takes_over: claimToken() ?? null } })),
+    unassign: () => {
+      const token = claimToken();
+      if (token !== undefined) changeAssignment(request('DELETE', '/alerts/{id}/claim', { id, query: { token } }));
+    },
     toggleOriginal: () => { showsOriginal = !showsOriginal; render(); },
   };
 
@@ -62,13 +81,13 @@ export function openAlert(main, id) {
     isLoading = true;
     try {
       const [view, delivery, changes] = await Promise.all([
-        request('GET', `/alerts/${id}`), request('GET', `/alerts/${id}/reach`), fetchAll(`/alerts/${id}/history`)]);
-      alert = withDefaults({ received_at: state.alerts.get(id)?.received_at, ...view.data });
+        request('GET', '/alerts/{id}', { id }), request('GET', '/alerts/{id}/reach', { id }), fetchAll('/alerts/{id}/history', { id })]);
+      alert = withDefaults(view.data);
       [etag, reach, history] = [view.etag, delivery.data, changes];
       if (alert.audience && alert.supersedes?.length) {
         // This request fails for a new recipient, which does not have the previous version.
-        formerRecipients = await request('GET', `/alerts/${alert.supersedes[0]}`)
-          .then(({ data }) => removedRecipients(data, alert), () => []);
+        formerRecipients = await request('GET', '/alerts/{id}', { id: alert.supersedes[0] })
+          .then(({ data }) => removedRecipients(data, view.data), () => []);
       }
       if (!isClosed) render();
     } catch (error) {
@@ -98,13 +117,14 @@ export function openAlert(main, id) {
         h('div', { lang: alert.lang }, markdown(alert.instruction))),
       text.body && h('section', { class: 'prose', lang: text.lang }, markdown(text.body)),
       responseTable(alert, reach, memberOrder));
-    patch(ownStatus, h('h2', nameOf(ownMember())), ownResponse());
+    patch(ownStatus, h('h2', nameOf(ownMember())), ownResponse(alert));
     detailsForm.hidden = readOnlyReason(alert) !== null;
     patch(sidebar, deliverySection(alert, reach), historySection(history),
       detailsSection(alert, indicators ?? alert.indicators ?? [], loadAllIndicators));
   }
 
-  function ownResponse() {
+  /** @param {Alert} alert */
+  function ownResponse(alert) {
     const { acknowledged } = alert.responses[ownMember()] ?? {};
     if (!acknowledged && isUnacknowledged(alert)) {
       return h('p', h('b', t('alert.unacknowledged')),
@@ -114,38 +134,47 @@ export function openAlert(main, id) {
       && h('small', ' ', t('alert.acknowledgedAt', { time: formatTime(acknowledged.at), name: acknowledged.by })));
   }
 
-  async function changeAssignment(method, path, options) {
+  /** @param {Promise<unknown>} writing */
+  async function changeAssignment(writing) {
     try {
-      await request(method, path, options);
+      await writing;
     } catch (error) {
-      toast(error.message);
+      toast(messageOf(error));
     }
     await loadClaims().catch(() => null);
     if (!isClosed) render();
   }
 
+  /**
+   * @param {string} field
+   * @param {unknown} value
+   */
   async function resolveConflict(field, value) {
     try {
-      await request('PATCH', `/alerts/${id}`, { body: { [field]: value }, headers: { 'If-Match': etag } });
+      await request('PATCH', '/alerts/{id}', { id, body: { [field]: value }, headers: { 'If-Match': etag } });
       toast(t('conflicts.resolved', { field: label('field', field) }));
     } catch (error) {
-      toast(error.status === 412 ? t('conflicts.stale') : error.message);
+      toast(isStaleWrite(error) ? t('conflicts.stale') : messageOf(error));
     }
     load();
   }
 
   async function loadAllIndicators() {
-    indicators = await fetchAll(`/alerts/${id}/indicators`);
+    indicators = await fetchAll('/alerts/{id}/indicators', { id });
     render();
   }
 
-  /** Opens the alert that is `offset` rows away in board order. */
+  /**
+   * Opens the alert that is `offset` rows away in board order.
+   * @param {number} offset
+   */
   function openAdjacent(offset) {
     const alerts = [...state.alerts.values()].sort(bySeverityAndAge);
     const next = alerts[alerts.findIndex(other => other.id === id) + offset];
     if (next) location.hash = `#/alert/${next.id}`;
   }
 
+  /** @param {Changes} changes */
   function update(changes) {
     const isDelivering = reach?.members.some(({ member, holds }) => !holds && !isUnreachable(member));
     if (changes.alerts.has(id) || changes.arrived.has(id) || !etag || (changes.isReach && isDelivering)) load();
@@ -153,9 +182,10 @@ export function openAlert(main, id) {
   }
 
   function openDetailsForm() {
-    if (readOnlyReason(alert)) return toast(readOnlyReason(alert));
+    const reason = readOnlyReason(alert);
+    if (reason) return toast(reason);
     detailsForm.open = true;
-    detailsForm.querySelector('textarea').focus();
+    detailsForm.querySelector('textarea')?.focus();
   }
 
   function openEditor() {
@@ -174,7 +204,10 @@ export function openAlert(main, id) {
     tab: '#/board',
     keys: {
       a: () => { if (alert) actions.respond(); },
-      m: () => (readOnlyReason() ? toast(readOnlyReason()) : actions.assign()),
+      m: () => {
+        const reason = readOnlyReason();
+        if (reason) toast(reason); else actions.assign();
+      },
       r: openDetailsForm,
       u: openEditor,
       j: () => openAdjacent(1),

@@ -9,20 +9,51 @@ const REQUEST_TIMEOUT_MS = 35000;
 /** The node sends a heartbeat on an idle stream every 5 s. */
 const STREAM_TIMEOUT_MS = 12000;
 
+/**
+ * The options of any request, after they have been checked against its operation.
+ * @typedef {object} RequestParts
+ * @property {string} [id]
+ * @property {object} [query]
+ * @property {object} [body]
+ * @property {Record<string, string>} [headers]
+ * @property {number} [timeoutMs]
+ */
+
+/** @type {string | null} */
 let token = null;
 let onUnauthorized = () => {};
 
-/** Sets the token for later requests. `onRejected` runs when the node rejects it with status 401. */
+/**
+ * Sets the token for later requests. `onRejected` runs when the node rejects it with status 401.
+ * @param {string | null} value
+ * @param {() => void} [onRejected]
+ */
 export function authorize(value, onRejected = () => {}) {
   token = value;
   onUnauthorized = onRejected;
 }
 
+/**
+ * Returns the text to show for a caught error.
+ * @param {unknown} error
+ */
+export const messageOf = error => (error instanceof Error ? error.message : String(error));
+
+/**
+ * Returns true if a write failed because the record no longer matches `If-Match`.
+ * @param {unknown} error
+ */
+export const isStaleWrite = error => error instanceof ApiError && error.status === 412;
+
 /** The node rejected the request. Nothing was changed unless the message says otherwise. */
 export class ApiError extends Error {
+  /**
+   * @param {Response} response
+   * @param {Partial<Api<'Problem'>>} problem
+   */
   constructor(response, problem) {
     const detail = problem.detail ?? t('error.http', { status: response.status });
-    super([detail, problem.remedy].filter(Boolean).map(toSentence).join(' '));
+    super([detail, problem.remedy].flatMap(text => (text ? toSentence(text) : [])).join(' '));
     this.status = response.status;
     /** The top-level field that is invalid: `countries` for `countries[0]`. */
     this.field = problem.field?.match(/^\w+/)?.[0] ?? null;
@@ -37,13 +68,32 @@ export class NetworkError extends Error {
   constructor() { super(t('error.noResponse')); }
 }
 
+/** @param {string} text */
 const toSentence = text => `${text.replace(/^./, letter => letter.toUpperCase())}${/[.!?]$/.test(text) ? '' : '.'}`;
 
-async function send(method, path, { body, headers = {}, signal, root = ROOT }) {
+/**
+ * Returns the URL of an operation. Query parameters that are undefined are omitted.
+ * @param {string} path
+ * @param {RequestParts} parts
+ */
+function urlOf(path, { id = '', query = {} }) {
+  const parameters = Object.entries(query).filter(([, value]) => value !== undefined);
+  const search = new URLSearchParams(parameters.map(([name, value]) => [name, String(value)])).toString();
+  const root = path === '/login' ? '' : ROOT;
+  return `${root}${path.replace('{id}', encodeURIComponent(id))}${search && `?${search}`}`;
+}
+
+/**
+ * @param {Method} method
+ * @param {string} url
+ * @param {RequestParts} parts
+ * @param {AbortSignal} signal
+ */
+async function send(method, url, { body, headers = {} }, signal) {
   const sentToken = token;
   let response;
   try {
-    response = await fetch(root + path, {
+    response = await fetch(url, {
       method, signal, cache: 'no-store', credentials: 'omit',
       headers: { ...(token && { Authorization: `Bearer ${token}` }),
         ...(body && { 'Content-Type': 'application/json' }), ...headers },
@@ -61,10 +111,19 @@ async function send(method, path, { body, headers = {}, signal, root = ROOT }) {
   throw new ApiError(response, problem ?? {});
 }
 
-/** Sends a request and returns `{ data, etag }`. Throws `ApiError` or `NetworkError`. */
-export async function request(method, path, { timeoutMs = REQUEST_TIMEOUT_MS, ...options } = {}) {
-  const response = await send(method, path, { ...options, signal: AbortSignal.timeout(timeoutMs) });
-  setClock(Date.parse(response.headers.get('date')));
+/**
+ * Sends a request and returns `{ data, etag }`. Throws `ApiError` or `NetworkError`.
+ * @template {Method} M
+ * @template {PathOf<M>} P
+ * @param {M} method
+ * @param {P} path
+ * @param {RequestArguments<M, P>} options
+ * @returns {Promise<{ data: DataOf<M, P>, etag: string | null }>}
+ */
+export async function request(method, path, ...[options]) {
+  const { timeoutMs = REQUEST_TIMEOUT_MS, ...parts } = /** @type {RequestParts} */ (options ?? {});
+  const response = await send(method, urlOf(path, parts), parts, AbortSignal.timeout(timeoutMs));
+  setClock(Date.parse(response.headers.get('date') ?? ''));
   try {
     return { data: await response.json(), etag: response.headers.get('etag') };
   } catch {
@@ -72,40 +131,58 @@ export async function request(method, path, { timeoutMs = REQUEST_TIMEOUT_MS, ..
   }
 }
 
-/** Yields the pages of a paginated list. */
-export async function* fetchPages(path) {
-  let cursor = null;
+/**
+ * Yields the items of each page of a paginated list.
+ * @template {ListPath} P
+ * @param {P} path
+ * @param {RequestOptions<'GET', P>} options
+ */
+export async function* fetchPages(path, options) {
+  /** @type {string | undefined} */
+  let cursor;
   do {
-    const { data } = await request('GET', cursor === null ? path
-      : `${path}${path.includes('?') ? '&' : '?'}cursor=${encodeURIComponent(cursor)}`);
-    yield data;
-    cursor = data.next ?? null;
-  } while (cursor !== null);
+    // All lists are paginated in the same way, so one of them stands in for `P`.
+    const { query, ...rest } = /** @type {RequestOptions<'GET', '/board'>} */ (options);
+    const { data } = await request('GET', /** @type {'/board'} */ (path), { ...rest, query: { ...query, cursor } });
+    const items = /** @type {ItemOf<P>[]} */ (data.items);
+    yield items;
+    cursor = data.next ?? undefined;
+  } while (cursor !== undefined);
 }
 
-/** Returns all items of a paginated list. */
-export async function fetchAll(path) {
+/**
+ * Returns all items of a paginated list.
+ * @template {ListPath} P
+ * @param {P} path
+ * @param {RequestOptions<'GET', P>} options
+ */
+export async function fetchAll(path, options) {
   const items = [];
-  for await (const page of fetchPages(path)) items.push(...page.items);
+  for await (const page of fetchPages(path, options)) items.push(...page);
   return items;
 }
 
-/** Yields events until the stream ends or times out. Uses `fetch` because `EventSource` cannot send a token. */
+/**
+ * Yields events until the stream ends or times out. Uses `fetch` because `EventSource` cannot send a token.
+ * @param {QueryOf<'GET', '/stream.ndjson'>} query
+ * @param {AbortSignal} signal
+ * @returns {AsyncGenerator<DataOf<'GET', '/stream.ndjson'>>}
+ */
 export async function* streamEvents(query, signal) {
   const timeout = new AbortController();
   let timer = setTimeout(() => timeout.abort(), STREAM_TIMEOUT_MS);
   try {
-    const response = await send('GET', `/stream.ndjson?${query}`,
-      { signal: AbortSignal.any([signal, timeout.signal]) });
+    const response = await send('GET', urlOf('/stream.ndjson', { query }), {}, AbortSignal.any([signal, timeout.signal]));
+    if (!response.body) return;
     const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
     let partialLine = '';
     for (;;) {
-      const { done, value } = await reader.read().catch(() => ({ done: true }));
+      const { done, value } = await reader.read().catch(() => ({ done: true, value: '' }));
       if (done) return;
       clearTimeout(timer);
       timer = setTimeout(() => timeout.abort(), STREAM_TIMEOUT_MS);
       const lines = (partialLine + value).split('\n');
-      partialLine = lines.pop();
+      partialLine = lines.pop() ?? '';
       for (const line of lines) if (line) yield JSON.parse(line);
     }
   } finally {

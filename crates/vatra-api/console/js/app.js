@@ -1,10 +1,10 @@
 // The application shell: sign-in, header, keyboard shortcuts and routing.
 
-import state, { subscribe, unacknowledgedFlashAlerts } from './state.js';
-import { h, kbd, setChildren, svg } from './dom.js';
+import state, { currentUser, ownMember, subscribe, unacknowledgedFlashAlerts } from './state.js';
+import { h, kbd, required, setChildren, svg } from './dom.js';
 import { alarmState, openAlarmSettings, raiseAlarm, remind, resumeAudioOnInput } from './alarm.js';
 import { openAlert } from './alert.js';
-import { NetworkError } from './api.js';
+import { NetworkError, messageOf } from './api.js';
 import { openBoard } from './board.js';
 import { openForm } from './form.js';
 import { openHelp } from './help.js';
@@ -20,6 +20,7 @@ import { renderStatusBar } from './status-bar.js';
 import { formatTime, now, pad } from './time.js';
 import { toast } from './toast.js';
 
+/** @type {[RegExp, (main: HTMLElement, id: string, search: HTMLInputElement) => View][]} */
 const ROUTES = [
   [/^#\/alert\/(\w+)\/update$/, openForm],
   [/^#\/alert\/(\w+)$/, openAlert],
@@ -32,8 +33,8 @@ const TABS = [['#/board', t('board.title'), '1'], ['#/mesh', t('mesh.title'), '2
 const RETRY_MS = 1000;
 const THEMES = ['auto', 'dark', 'light'];
 
-const main = document.getElementById('main');
-const bar = document.getElementById('bar');
+const main = required(document.getElementById('main'));
+const bar = required(document.getElementById('bar'));
 const clockText = h('time', { class: 'clock', title: t('app.clockTooltip') });
 const themeButton = h('button', { id: 'theme', class: 'quiet', title: t('app.themeTooltip'), onclick: nextTheme });
 const alarmButton = h('button', { class: 'quiet', onclick: () => openAlarmSettings(renderAlarmButton) });
@@ -41,12 +42,13 @@ const search = h('input', { type: 'search', placeholder: t('app.search'), 'aria-
   autocomplete: 'off', spellcheck: 'false', oninput: () => view?.search?.(search.value) });
 
 /**
- * The current view. It has a `title` and a `tab`, and optionally `keys` (shortcuts), `search(text)`, `searchText` (the
- * query to restore), `update(changes)`, `tick()` (called every 30 s), `focus()` and `close()`.
+ * The current view.
+ * @type {View | null}
  */
 let view = null;
 let hasShortcuts = getPreference('keys') !== 'off';
 
+/** @param {string} theme */
 function setTheme(theme) {
   document.documentElement.dataset.theme = theme;
   setPreference('theme', theme);
@@ -55,7 +57,7 @@ function setTheme(theme) {
 }
 
 function nextTheme() {
-  setTheme(THEMES[(THEMES.indexOf(document.documentElement.dataset.theme) + 1) % THEMES.length]);
+  setTheme(THEMES[(THEMES.indexOf(document.documentElement.dataset.theme ?? 'auto') + 1) % THEMES.length]);
 }
 
 function renderAlarmButton() {
@@ -64,7 +66,7 @@ function renderAlarmButton() {
 }
 
 function renderHeader() {
-  const { me, status } = state;
+  const [me, { status }] = [currentUser(), state];
   setChildren(bar,
     h('a', { class: 'brand', href: '#/board' }, h('img', { src: 'mark.svg', alt: t('app.name') }),
       h('b', status.name)),
@@ -92,6 +94,7 @@ function showHelp() {
 
 /** Updates the page title. It includes the number of unacknowledged flash alerts, which is visible from other tabs. */
 function updateTitle() {
+  if (!view) return;
   const count = unacknowledgedFlashAlerts().length;
   const node = state.status.name;
   document.title = count ? t('app.pageTitleWithCount', { count, view: view.title, node })
@@ -100,32 +103,34 @@ function updateTitle() {
 
 function route() {
   if (!state.me) return;
-  const [pattern, openView] = ROUTES.find(([candidate]) => candidate.test(location.hash));
+  const [pattern, openView] = required(ROUTES.find(([candidate]) => candidate.test(location.hash)));
   view?.close?.();
   main.className = '';
   main.scrollTop = 0;
   // Move the focus, so that screen readers continue from the new view instead of a removed link.
   main.focus({ preventScroll: true });
-  view = openView(main, location.hash.match(pattern)[1], search);
+  view = openView(main, required(location.hash.match(pattern))[1], search);
   search.value = view.searchText ?? '';
   updateTitle();
   for (const link of bar.querySelectorAll('nav a')) {
-    if (view.tab === link.hash) link.setAttribute('aria-current', 'page');
+    if (view.tab === link.getAttribute('href')) link.setAttribute('aria-current', 'page');
     else link.removeAttribute('aria-current');
   }
   view.focus?.();
 }
 
+/** @param {string} [problem] */
 function renderLogin(problem) {
   view?.close?.();
   view = null;
-  document.querySelector('dialog[open]')?.close();
+  document.querySelector('dialog')?.close();
   document.title = t('login.pageTitle');
   document.body.classList.remove('offline');
   setChildren(bar);
-  setChildren(document.getElementById('status-bar'));
+  setChildren(required(document.getElementById('status-bar')));
   const field = h('input', { id: 'token', type: 'password', autocomplete: 'off', required: true,
     'aria-describedby': 'token-help' });
+  /** @param {Event} event */
   const submit = event => { event.preventDefault(); open(signIn(field.value.trim(), onExpired)); };
   main.className = 'login';
   setChildren(main, h('form', { onsubmit: submit },
@@ -142,12 +147,15 @@ function onExpired() {
   renderLogin(t('login.expired'));
 }
 
-/** Waits for a sign-in to complete, then shows the view for the current URL. */
+/**
+ * Waits for a sign-in to complete, then shows the view for the current URL.
+ * @param {Promise<void>} signingIn
+ */
 async function open(signingIn) {
   try {
     await signingIn;
   } catch (error) {
-    renderLogin(error.message);
+    renderLogin(messageOf(error));
     if (error instanceof NetworkError && savedToken()) setTimeout(retrySignIn, RETRY_MS);
     return;
   }
@@ -158,9 +166,11 @@ async function open(signingIn) {
 
 /** Retries the saved token after a reload during an outage, unless the user has started to enter another. */
 function retrySignIn() {
-  if (!state.me && !main.querySelector('#token')?.value) open(signIn(savedToken(), onExpired));
+  const token = savedToken();
+  if (token && !state.me && !main.querySelector('input')?.value) open(signIn(token, onExpired));
 }
 
+/** @type {Record<string, () => void>} */
 const SHORTCUTS = {
   1: () => { location.hash = '#/board'; },
   2: () => { location.hash = '#/mesh'; },
@@ -174,8 +184,9 @@ const SHORTCUTS = {
 
 document.addEventListener('keydown', event => {
   if (!state.me || event.ctrlKey || event.metaKey || event.altKey || document.querySelector('dialog[open]')) return;
-  if (event.target.matches('input:not([type=checkbox], [type=radio]), textarea, select')) {
-    if (event.key === 'Escape') { event.target.blur(); if (event.target === search) view?.focus?.(); }
+  const { target } = event;
+  if (target instanceof HTMLElement && target.matches('input:not([type=checkbox], [type=radio]), textarea, select')) {
+    if (event.key === 'Escape') { target.blur(); if (target === search) view?.focus?.(); }
     return;
   }
   if (!hasShortcuts && event.key.length === 1) return;
@@ -186,13 +197,12 @@ document.addEventListener('keydown', event => {
 });
 
 subscribe(changes => {
-  const incoming = [...changes.arrived, ...changes.urgent].map(id => state.alerts.get(id))
-    .filter(alert => alert && alert.owner !== state.me.member);
+  const incoming = [...changes.arrived, ...changes.urgent].flatMap(id => state.alerts.get(id) ?? []).filter(alert => alert.owner !== ownMember());
   if (incoming.length) raiseAlarm(incoming);
   renderStatusBar();
   if (changes.isCharter) return route();
   view?.update?.(changes);
-  if (view) updateTitle();
+  updateTitle();
 });
 resumeAudioOnInput(renderAlarmButton);
 markPrintedPages(main);
@@ -207,9 +217,9 @@ setInterval(() => { if (state.me) tick(); }, 1000);
 setInterval(() => { if (state.me) { renderStatusBar(); remind(); view?.tick?.(); } }, 30000);
 
 document.documentElement.lang = LOCALE;
-setChildren(document.querySelector('.skip'), t('app.skipLink'));
+setChildren(required(document.querySelector('.skip')), t('app.skipLink'));
 setTheme(getPreference('theme') ?? 'auto');
-const code = takeLoginCode();
+const [code, token] = [takeLoginCode(), savedToken()];
 if (code) open(signInWithCode(code, onExpired));
-else if (savedToken()) open(signIn(savedToken(), onExpired));
+else if (token) open(signIn(token, onExpired));
 else renderLogin();

@@ -9,13 +9,22 @@ import { languageName, textOf } from './language.js';
 import { assistanceLabel } from './response-table.js';
 import { formatDuration, formatTime, now } from './time.js';
 
+/**
+ * @param {Alert} alert
+ * @param {string} member
+ */
 const statusAt = (alert, member) => displayStatus(progressOf(alert, member));
 
+/** @param {string} member */
 export function columnClass(member) {
   const kinds = [member === ownMember() && 'own', isUnreachable(member) && 'hatch', isObserver(member) && 'observer'];
   return ['cell', ...kinds.filter(Boolean)].join(' ');
 }
 
+/**
+ * @param {Alert} alert
+ * @param {string} member
+ */
 function statusCell(alert, member) {
   const status = statusAt(alert, member);
   const needsAck = member === ownMember() && isUnacknowledged(alert);
@@ -27,7 +36,10 @@ function statusCell(alert, member) {
     needsAck ? prompt() : statusIcon(status), srOnly(description.filter(Boolean).join(', ')));
 }
 
-/** Renders the most recent response. Only wide screens have this column. */
+/**
+ * Renders the most recent response. Only wide screens have this column.
+ * @param {Alert} alert
+ */
 function latestResponseCell(alert) {
   const [member, response] = Object.entries(alert.responses).filter(([code]) => code !== alert.owner)
     .sort(([, a], [, b]) => b.modified_at.localeCompare(a.modified_at))[0] ?? [];
@@ -39,6 +51,10 @@ function latestResponseCell(alert) {
     text && h('small', text));
 }
 
+/**
+ * @param {Alert} alert
+ * @param {boolean} isForeign
+ */
 function tags(alert, isForeign) {
   const conflicts = Object.keys(alert.conflicts).map(field => label('field', field));
   const claim = state.claims.get(alert.id);
@@ -52,11 +68,17 @@ function tags(alert, isForeign) {
     alert.responses[ownMember()]?.outdated && h('b', { class: 'tag warn' }, t('tag.severityRaised')),
     !['green', 'clear'].includes(alert.tlp) && h('b', { class: 'tag' }, tlpText(alert.tlp)),
     alert.audience && sealedBadge(alert.audience),
-    isForeign && h('span', { class: 'tag' }, t('tag.language', { language: languageName(alert.lang) })),
+    isForeign && alert.lang && h('span', { class: 'tag' }, t('tag.language', { language: languageName(alert.lang) })),
   ];
 }
 
-/** Renders a row. `columns` lists the members in column order, and `isWide` adds the latest response. */
+/**
+ * Renders a row. `columns` lists the members in column order, and `isWide` adds the latest response.
+ * @param {string} id
+ * @param {string[]} columns
+ * @param {boolean} isWide
+ * @param {boolean} isNew
+ */
 export function alertRow(id, columns, isWide, isNew) {
   const alert = state.alerts.get(id);
   // The alert ended while the user was interacting with the list. Keep a placeholder so that no row moves.
@@ -79,25 +101,33 @@ export function alertRow(id, columns, isWide, isNew) {
     isWide && latestResponseCell(alert), columns.map(member => statusCell(alert, member)));
 }
 
-/** Updates `row` in place to match `updated`. Member cells that changed are highlighted briefly. */
+/**
+ * Updates `row` in place to match `updated`. Member cells that changed are highlighted briefly.
+ * @param {HTMLElement} row
+ * @param {HTMLElement} updated
+ */
 export function patchRow(row, updated) {
   row.className = updated.className;
-  const cells = [...updated.children];
-  cells.forEach((next, index) => {
-    const old = row.children[index];
+  const cells = /** @type {HTMLElement[]} */ ([...updated.children]);
+  for (const [index, next] of cells.entries()) {
+    const old = /** @type {HTMLElement | undefined} */ (row.children[index]);
     old?.classList.remove('changed');
-    if (!old) return row.append(next);
-    if (old.isEqualNode(next)) return;
+    if (!old) row.append(next);
+    if (!old || old.isEqualNode(next)) continue;
     const hadFocus = old.contains(document.activeElement);
     const isSameMember = next.dataset.member && next.dataset.member === old.dataset.member;
     if (isSameMember && old.textContent !== next.textContent) next.classList.add('changed');
     old.replaceWith(next);
     if (hadFocus) next.querySelector('a')?.focus({ preventScroll: true });
-  });
-  while (row.children.length > cells.length) row.lastElementChild.remove();
+  }
+  while (row.children.length > cells.length) row.lastElementChild?.remove();
 }
 
-/** Describes a member's cell in one line. */
+/**
+ * Describes a member's cell in one line.
+ * @param {Alert} alert
+ * @param {string} code
+ */
 export function describeCell(alert, code) {
   const response = alert.responses[code];
   const [member, status] = [`${code} ${nameOf(code)}`, statusLabel(statusAt(alert, code))];

@@ -2,12 +2,12 @@
 
 import state, { bySeverityAndAge, connectionOf, isObserver, isUnacknowledged, isUnreachable, members, nameOf, ownMember,
   readOnlyReason, unreachableLabel } from './state.js';
-import { h, kbd, patch, setChildren, srOnly } from './dom.js';
+import { closestTo, h, kbd, patch, setChildren, srOnly } from './dom.js';
 import { openResponseDialog } from './alert-dialogs.js';
 import { alertRow, columnClass, describeCell, patchRow } from './board-row.js';
 import { SEVERITIES } from './enums.js';
 import { clearFilters, filters, isFiltered, matches, toolbar } from './filters.js';
-import { formatNumber, label, rich, t } from './i18n.js';
+import { formatNumber, label, t } from './i18n.js';
 import { MEMBER_STATUSES, severityIcon, statusIcon, statusLabel } from './icons.js';
 import { textOf } from './language.js';
 import { formatTime, now } from './time.js';
@@ -24,7 +24,10 @@ const GROUP_REM = 2.3;
 const HEADER_REM = 2.7;
 
 const wide = matchMedia('(min-width: 1800px)');
-/** ID of the selected alert. It is kept here so that the selection survives a visit to another view. */
+/**
+ * ID of the selected alert. It is kept here so that the selection survives a visit to another view.
+ * @type {string | null}
+ */
 let current = null;
 
 const legend = () => [
@@ -33,14 +36,24 @@ const legend = () => [
   h('i'), h('span', h('span', { class: 'hatch swatch' }), t('member.unreachable')),
 ];
 
-/** Opens the board. `search` is the search field in the header, which is cleared together with the filters. */
+/**
+ * Opens the board. `search` is the search field in the header, which is cleared together with the filters.
+ * @param {HTMLElement} main
+ * @param {unknown} _
+ * @param {HTMLInputElement} search
+ * @returns {View}
+ */
 export function openBoard(main, _, search) {
   const columns = members();
-  /** Alerts that arrived while the user was interacting with the list, and are not inserted yet. */
+  /**
+   * Alerts that arrived while the user was interacting with the list, and are not inserted yet.
+   * @type {Set<string>}
+   */
   const deferred = new Set();
+  /** @type {Set<string>} */
   const recent = new Set();
   let isPointerInside = false;
-  let insertTimer = null;
+  let insertTimer = 0;
   let connectivity = connectivityKey();
 
   const readout = h('p', { class: 'readout', 'aria-hidden': 'true' }, legend());
@@ -67,10 +80,12 @@ export function openBoard(main, _, search) {
     // With many unreachable members, their columns stay narrow and show only the time.
     const isNarrow = columns.filter(isUnreachable).length > 2;
     board.classList.toggle('narrow', isNarrow);
+    /** @param {string} member */
     const width = member => {
       if (isUnreachable(member) && !isNarrow) return 'off';
       return member === ownMember() ? 'own' : isObserver(member) ? 'observer' : 'other';
     };
+    /** @param {string} member */
     const note = member => {
       const { behind, since } = connectionOf(member);
       if (isUnreachable(member)) {
@@ -89,8 +104,14 @@ export function openBoard(main, _, search) {
         h('abbr', { title: nameOf(member) }, member), note(member)))));
   }
 
+  /** @param {string} id */
   const buildRow = id => alertRow(id, columns, wide.matches, recent.has(id));
+  /** @param {HTMLElement} row */
   const markRow = row => { row.classList.toggle('current', row.dataset.id === current); return row; };
+  /**
+   * @param {Alert[]} alerts
+   * @param {number} count
+   */
   const groupRow = ([{ severity, exercise }], count) => h('tr', { class: exercise ? 'group exercise' : 'group' },
     h('th', { colspan: columns.length + (wide.matches ? 3 : 2), scope: 'colgroup' },
       exercise ? h('span', t('board.exerciseGroup', { name: exercise.name }))
@@ -101,6 +122,7 @@ export function openBoard(main, _, search) {
 
   function tableRows() {
     const alerts = insertedAlerts().filter(matches).sort(bySeverityAndAge);
+    /** @param {Alert} alert */
     const groupOf = alert => alert.exercise?.name ?? alert.severity;
     return [...new Set([...SEVERITIES, ...alerts.map(groupOf)])].flatMap(name => {
       const group = alerts.filter(alert => groupOf(alert) === name);
@@ -128,7 +150,10 @@ export function openBoard(main, _, search) {
     return [h('p', t('board.empty')), h('p', t('board.upToDate', { time: formatTime(now()) }))];
   }
 
-  /** Updates rendered rows without moving them. */
+  /**
+   * Updates rendered rows without moving them.
+   * @param {Iterable<string>} [ids]
+   */
   function refreshRows(ids = list.rendered.keys()) {
     for (const id of ids) {
       const row = list.rendered.get(id);
@@ -141,7 +166,7 @@ export function openBoard(main, _, search) {
     || document.querySelector('dialog[open]') !== null;
 
   function renderArrivals() {
-    const alerts = [...deferred].map(id => state.alerts.get(id)).sort(bySeverityAndAge);
+    const alerts = [...deferred].flatMap(id => state.alerts.get(id) ?? []).sort(bySeverityAndAge);
     arrivals.hidden = alerts.length === 0;
     if (!alerts.length) return;
     const [{ severity, owner, exercise }] = alerts;
@@ -156,8 +181,8 @@ export function openBoard(main, _, search) {
     const ids = [...deferred];
     deferred.clear();
     if (ids.length) {
-      ids.forEach(id => recent.add(id));
-      setTimeout(() => { ids.forEach(id => recent.delete(id)); refreshRows(ids); }, NEW_BADGE_MS);
+      for (const id of ids) recent.add(id);
+      setTimeout(() => { for (const id of ids) recent.delete(id); refreshRows(ids); }, NEW_BADGE_MS);
     }
     renderArrivals();
     render();
@@ -168,9 +193,12 @@ export function openBoard(main, _, search) {
     insertTimer = setTimeout(() => { if (!isInteracting()) insertDeferred(); }, INSERT_DELAY_MS);
   }
 
-  /** Announces the most severe new alert to screen readers. A flash alert interrupts the current speech. */
+  /**
+   * Announces the most severe new alert to screen readers. A flash alert interrupts the current speech.
+   * @param {string[]} ids
+   */
   function announceArrivals(ids) {
-    const alerts = ids.map(id => state.alerts.get(id)).filter(alert => alert && alert.owner !== ownMember());
+    const alerts = ids.flatMap(id => state.alerts.get(id) ?? []).filter(alert => alert.owner !== ownMember());
     if (!alerts.length) return;
     const [first, ...more] = alerts.sort(bySeverityAndAge);
     const [member, { title }] = [nameOf(first.owner), textOf(first)];
@@ -180,6 +208,7 @@ export function openBoard(main, _, search) {
     announce(sentences.join(' '), first.class === 'flash' && !first.exercise);
   }
 
+  /** @param {Changes} changes */
   function update(changes) {
     for (const id of changes.arrived) deferred.add(id);
     for (const id of deferred) if (!state.alerts.has(id)) deferred.delete(id);
@@ -194,15 +223,18 @@ export function openBoard(main, _, search) {
   }
 
   const ids = () => list.rows().filter(row => row.height === ROW_REM).map(row => row.id);
-  const focusRow = id => list.reveal(id, HEADER_REM)?.querySelector('a').focus({ preventScroll: true });
+  /** @param {string} id */
+  const focusRow = id => list.reveal(id, HEADER_REM)?.querySelector('a')?.focus({ preventScroll: true });
   const focusCurrent = () => { if (current) focusRow(current); };
 
+  /** @param {number} step */
   function move(step) {
     const rows = ids();
-    const at = rows.indexOf(current);
+    const at = current ? rows.indexOf(current) : -1;
     if (rows.length) focusRow(rows[at < 0 ? 0 : Math.min(rows.length - 1, Math.max(0, at + step))]);
   }
 
+  /** @param {string | null} id */
   function select(id) {
     current = id;
     for (const row of list.rendered.values()) if (row.dataset.id) markRow(row);
@@ -210,32 +242,36 @@ export function openBoard(main, _, search) {
 
   /** Opens the response dialog for the selected alert, or else for the first unacknowledged one. */
   function respond() {
-    const alerts = ids().map(id => state.alerts.get(id)).filter(Boolean);
-    openResponseDialog(state.alerts.get(current) ?? alerts.find(isUnacknowledged) ?? alerts[0], focusCurrent);
+    const alerts = ids().flatMap(id => state.alerts.get(id) ?? []);
+    openResponseDialog(state.alerts.get(current ?? '') ?? alerts.find(isUnacknowledged) ?? alerts[0], focusCurrent);
   }
 
+  /** @type {HTMLElement | null} */
   let describedCell = null;
+  /** @param {HTMLElement | null} target */
   function showCellDetails(target) {
     if (target === describedCell) return;
     describedCell = target;
-    const alert = target && state.alerts.get(target.closest('tr').dataset.id);
-    setChildren(readout, alert ? describeCell(alert, target.dataset.member) : legend());
+    const alert = state.alerts.get(target?.closest('tr')?.dataset.id ?? '');
+    const member = target?.dataset.member;
+    setChildren(readout, alert && member ? describeCell(alert, member) : legend());
   }
 
+  /** @param {Event} event */
   function onClick(event) {
-    const id = event.target.closest('tr[data-id]')?.dataset.id;
-    if (!id || event.target.closest('a')) return;
-    if (!event.target.closest('.ack')) { location.hash = `#/alert/${id}`; return; }
+    const id = closestTo(event, 'tr[data-id]')?.dataset.id;
+    if (!id || closestTo(event, 'a')) return;
+    if (!closestTo(event, '.ack')) { location.hash = `#/alert/${id}`; return; }
     select(id);
     respond();
   }
 
   const onWidthChange = () => { refreshRows(); render(); };
-  scroll.addEventListener('focusin', event => select(event.target.closest('tr')?.dataset.id ?? current));
+  scroll.addEventListener('focusin', event => select(closestTo(event, 'tr')?.dataset.id ?? current));
   scroll.addEventListener('focusout', scheduleInsert);
   scroll.addEventListener('pointerenter', () => { isPointerInside = true; });
   scroll.addEventListener('pointerleave', () => { isPointerInside = false; showCellDetails(null); scheduleInsert(); });
-  scroll.addEventListener('pointermove', event => showCellDetails(event.target.closest('td.cell')));
+  scroll.addEventListener('pointermove', event => showCellDetails(closestTo(event, 'td.cell')));
   scroll.addEventListener('click', onClick);
   wide.addEventListener('change', onWidthChange);
   render();
@@ -246,7 +282,7 @@ export function openBoard(main, _, search) {
     keys: {
       j: () => move(1), k: () => move(-1), ArrowDown: () => move(1), ArrowUp: () => move(-1), a: respond,
       n: () => { insertDeferred(); focusCurrent(); },
-      Escape: () => { document.activeElement.blur(); select(null); },
+      Escape: () => { if (document.activeElement instanceof HTMLElement) document.activeElement.blur(); select(null); },
     },
     searchText: filters.text,
     search: text => { filters.text = text.trim().toLowerCase(); render(); },

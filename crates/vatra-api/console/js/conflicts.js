@@ -5,16 +5,30 @@ import { fieldValueLabel } from './fields.js';
 import { formatList, label, t } from './i18n.js';
 import { formatTime } from './time.js';
 
-/** Underlines the words that do not occur in the other values. */
+/**
+ * Underlines the words that do not occur in the other values.
+ * @param {string} text
+ * @param {string[]} others
+ */
 function highlightDifferences(text, others) {
   const otherWords = new Set(others.flatMap(other => other.split(/\s+/)));
   return text.split(/(\s+)/).map(word => (!word.trim() || otherWords.has(word) ? word : h('mark', word)));
 }
 
-/** Renders an alert's conflicts. `resolve(field, value)` writes the chosen value; without it, there are no buttons. */
+/**
+ * Renders an alert's conflicts. `resolve(field, value)` writes the chosen value; without it, there are no buttons.
+ * @param {Alert} alert
+ * @param {false | ((field: string, value: unknown) => void)} resolve
+ */
 export function conflictsSection(alert, resolve) {
   const fields = Object.entries(alert.conflict_writers ?? {});
   if (!fields.length) return null;
+  /**
+   * @param {string} field
+   * @param {Api<'ConflictingValue'>} candidate
+   * @param {Api<'ConflictingValue'>[]} others
+   * @param {boolean} isShown
+   */
   const option = (field, { value, member, at }, others, isShown) => {
     const text = fieldValueLabel(field, value);
     const otherTexts = others.map(other => fieldValueLabel(field, other.value));

@@ -2,7 +2,12 @@
 
 import { h } from './dom.js';
 
-/** Shows a modal dialog. When it closes, it is removed from the document and `onClose` runs. */
+/**
+ * Shows a modal dialog. When it closes, it is removed from the document and `onClose` runs.
+ * @param {Props<HTMLDialogElement>} props
+ * @param {Child} children
+ * @param {() => void} [onClose]
+ */
 export function openDialog(props, children, onClose) {
   const close = () => { dialog.remove(); onClose?.(); };
   const dialog = h('dialog', { ...props, onclose: close }, children);

@@ -2,47 +2,78 @@
 
 import { loadItem, removeItem, saveItem } from './session-storage.js';
 
-/** The form's fields and their default values. */
+/**
+ * The form's fields and their default values.
+ * @type {FormValues}
+ */
 const FIELDS = {
   title: '', severity: null, tlp: null, kind: 'incident', sectors: [], instruction: '', body: '', actions: [],
   urgency: null, certainty: null, countries: [], vulnerabilities: [], lang: '', expires: '', audience: [], exercise: null,
 };
 
+const FIELD_NAMES = /** @type {(keyof FormValues)[]} */ (Object.keys(FIELDS));
+
+/** @param {string | undefined} id */
 const storageKey = id => `draft.${id ?? 'new'}`;
+/**
+ * @param {unknown} a
+ * @param {unknown} b
+ */
 const isSame = (a, b) => JSON.stringify(a) === JSON.stringify(b);
 
-/** Converts an alert to form values. */
-const valuesOf = alert => Object.fromEntries(Object.entries(FIELDS).map(([field, empty]) =>
-  [field, (field === 'exercise' ? alert.exercise?.name : alert[field]) ?? empty]));
+/**
+ * Converts an alert to form values.
+ * @param {Api<'AlertView'>} alert
+ */
+const valuesOf = alert => /** @type {FormValues} */ (Object.fromEntries(FIELD_NAMES.map(field =>
+  [field, (field === 'exercise' ? alert.exercise?.name : alert[field]) ?? FIELDS[field]])));
 
-/** Returns the saved draft or a new one. `base` and `etag` identify the version of the alert that it started from. */
+/**
+ * Returns the saved draft or a new one. `base` and `etag` identify the version of the alert that it started from.
+ * @param {string | undefined} id
+ * @param {Api<'AlertView'> | undefined} alert
+ * @param {string | null} etag
+ * @returns {Draft}
+ */
 export function openDraft(id, alert, etag) {
-  const saved = loadItem(storageKey(id));
+  const saved = /** @type {Draft | null} */ (loadItem(storageKey(id)));
   if (saved) return saved;
   const base = alert ? valuesOf(alert) : structuredClone(FIELDS);
-  return { id, etag, base, values: structuredClone(base), key: null, sent: null };
+  return { id, etag, base, values: structuredClone(base), key: '', sent: null };
 }
 
-/** Saves a draft, or deletes it if it has no changes. */
+/**
+ * Saves a draft, or deletes it if it has no changes.
+ * @param {Draft} draft
+ */
 export function saveDraft(draft) {
   if (isSame(draft.values, draft.base)) removeItem(storageKey(draft.id)); else saveItem(storageKey(draft.id), draft);
 }
 
+/** @param {string | undefined} id */
 export const hasDraft = id => loadItem(storageKey(id)) !== null;
+/** @param {string | undefined} id */
 export const discardDraft = id => removeItem(storageKey(id));
 
-/** Returns the changed fields as a merge patch, in which `null` clears a field. */
-export const changesOf = ({ base, values }) => Object.fromEntries(Object.entries(values)
-  .filter(([field, value]) => !isSame(value, base[field])).map(([field, value]) =>
-    [field, value === '' ? null : value]));
+/**
+ * Returns the changed fields as a merge patch, in which `null` clears a field.
+ * @param {Draft} draft
+ * @returns {Pick<Api<'AlertPatch'>, Exclude<keyof FormValues, 'kind' | 'audience' | 'exercise'>>}
+ */
+export const changesOf = ({ base, values }) => Object.fromEntries(FIELD_NAMES
+  .filter(field => !isSame(values[field], base[field])).map(field => [field, values[field] === '' ? null : values[field]]));
 
 /** Generates an idempotency key. `crypto.randomUUID` is not available outside a secure context. */
 const newKey = () => Array.from(crypto.getRandomValues(new Uint32Array(4)), part => part.toString(16)).join('-');
 
-/** Returns the request body and its idempotency key. The key changes only when the body changes. */
+/**
+ * Returns the request body and its idempotency key. The key changes only when the body changes.
+ * @param {Draft} draft
+ */
 export function publishRequest(draft) {
-  const body = Object.fromEntries(Object.entries(draft.values).filter(([, value]) => value !== '' && value !== null
-    && value.length !== 0));
+  const filled = Object.entries(draft.values).filter(([, value]) => value !== null && value.length > 0);
+  // The form has checked that the required fields are filled in.
+  const body = /** @type {Api<'AlertDraft'>} */ (/** @type {Partial<FormValues>} */ (Object.fromEntries(filled)));
   if (body.exercise) delete body.audience;
   if (!isSame(body, draft.sent)) Object.assign(draft, { sent: body, key: newKey() });
   saveDraft(draft);
@@ -52,13 +83,16 @@ export function publishRequest(draft) {
 /**
  * Rebases a draft on the current version of the alert. Edited fields keep the user's value; others take the new one.
  * Returns the remote changes as `{ field, value, isEdited }`, where `isEdited` means that the user's value was kept.
+ * @param {Draft} draft
+ * @param {Api<'AlertView'>} alert
+ * @param {string | null} etag
  */
 export function rebase(draft, alert, etag) {
   const latest = valuesOf(alert);
-  const changed = Object.keys(FIELDS).filter(field => !isSame(latest[field], draft.base[field]));
+  const changed = FIELD_NAMES.filter(field => !isSame(latest[field], draft.base[field]));
   const changes = changed.map(field =>
     ({ field, value: latest[field], isEdited: !isSame(draft.values[field], draft.base[field]) }));
-  for (const { field, value, isEdited } of changes) if (!isEdited) draft.values[field] = value;
+  for (const { field, value, isEdited } of changes) if (!isEdited) Object.assign(draft.values, { [field]: value });
   Object.assign(draft, { base: latest, etag });
   saveDraft(draft);
   return changes;

@@ -2,7 +2,7 @@
 
 import state, { hasRole, otherMembers } from './state.js';
 import { h, patch } from './dom.js';
-import { request } from './api.js';
+import { messageOf, request } from './api.js';
 import { formatList, t } from './i18n.js';
 import { refreshStatus } from './live-updates.js';
 import { formatTime } from './time.js';
@@ -14,25 +14,30 @@ const DURATIONS = [
   [3600, t('drill.hours', { count: 1 })],
 ];
 
-async function changeLinks(path, body, successMessage) {
+/**
+ * @param {Promise<unknown>} writing
+ * @param {string} successMessage
+ */
+async function changeLinks(writing, successMessage) {
   try {
-    await request('POST', path, { body });
+    await writing;
     toast(successMessage);
   } catch (error) {
-    toast(error.message);
+    toast(messageOf(error));
   }
   await refreshStatus();
 }
 
-const heal = () => changeLinks('/links/heal', undefined, t('drill.ended'));
+const heal = () => changeLinks(request('POST', '/links/heal'), t('drill.ended'));
 
+/** @param {Event & { target: HTMLFormElement }} event */
 function start(event) {
   event.preventDefault();
   const data = new FormData(event.target);
-  const selected = data.getAll('member');
+  const selected = data.getAll('member').map(String);
   if (!selected.length) return toast(t('drill.membersRequired'));
-  const cut = { members: selected, seconds: Number(data.get('seconds')), reason: data.get('reason') };
-  changeLinks('/links/cut', cut, t('drill.started', { count: selected.length }));
+  const body = { members: selected, seconds: Number(data.get('seconds')), reason: String(data.get('reason')) };
+  changeLinks(request('POST', '/links/cut', { body }), t('drill.started', { count: selected.length }));
 }
 
 /** Creates the controls. Call `render()` when the status changes. The form is built once, to preserve its input. */

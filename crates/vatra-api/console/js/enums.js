@@ -1,17 +1,30 @@
 // The enum values that the console offers or sorts by, in display order. Their labels are in messages.js.
 
+/** @type {Api<'Severity'>[]} */
 export const SEVERITIES = ['extreme', 'severe', 'moderate', 'minor', 'unknown'];
+/** @type {Tlp[]} */
 export const TLP_LEVELS = ['clear', 'green', 'amber', 'amber+strict', 'red'];
-/** Returns the strictest of the given TLP labels, or undefined if there is none. */
+/**
+ * Returns the strictest of the given TLP labels, or undefined if there is none.
+ * @param {(Tlp | null | undefined)[]} labels
+ */
 export const strictestTlp = labels => TLP_LEVELS.findLast(level => labels.includes(level));
+/** @type {Api<'AlertKind'>[]} */
 export const KINDS = ['incident', 'outage', 'threat', 'vulnerability', 'campaign', 'advisory', 'request'];
+/** @type {Api<'Sector'>[]} */
 export const SECTORS = ['energy', 'transport', 'communications', 'digital-infrastructure', 'ict-services', 'health',
   'banking', 'financial-markets', 'water', 'government', 'state-registries', 'elections', 'civil-defence',
   'defence-civil', 'food', 'space', 'chemical', 'nuclear', 'manufacturing', 'research', 'media', 'postal'];
+/** @type {Api<'Assessment'>[]} */
 export const ASSESSMENTS = ['not-affected', 'investigating', 'affected', 'contained', 'recovered'];
+/** @type {Api<'Urgency'>[]} */
 export const URGENCIES = ['immediate', 'expected', 'future', 'past', 'unknown'];
+/** @type {Api<'Certainty'>[]} */
 export const CERTAINTIES = ['observed', 'likely', 'possible', 'unlikely', 'unknown'];
+/** @type {Api<'Action'>[]} */
 export const ACTIONS = ['acknowledge-by', 'report-sightings', 'patch', 'isolate', 'monitor'];
+/** @type {Api<'Outlook'>[]} */
 export const OUTLOOKS = ['improving', 'stable', 'worsening'];
+/** @type {Api<'Assistance'>[]} */
 export const ASSISTANCE = ['requested', 'offered', 'none'];
 export const ROLES = ['subscriber', 'contributor', 'operator', 'admin'];

@@ -4,7 +4,10 @@ import { h } from './dom.js';
 import { label, t } from './i18n.js';
 import { tlpText } from './icons.js';
 
-/** Label functions for the fields that have enum values. */
+/**
+ * Label functions for the fields that have enum values.
+ * @type {Record<string, (value: string) => string>}
+ */
 export const VALUE_LABELS = {
   actions: value => label('action', value),
   certainty: value => label('certainty', value),
@@ -17,51 +20,117 @@ export const VALUE_LABELS = {
   urgency: value => label('urgency', value),
 };
 
-/** Formats one value of an alert field as text. */
+/**
+ * Formats one value of an alert field as text.
+ * @param {string} field
+ * @param {unknown} value
+ */
 export function fieldValueLabel(field, value) {
   if (value === null || value === undefined) return t('common.emptyValue');
-  if (/^\d{4}-\d\d-\d\dT/.test(value)) return t('time.utc', { time: value.slice(0, 16).replace('T', ' ') });
-  return (VALUE_LABELS[field] ?? String)(value);
+  const text = String(value);
+  if (/^\d{4}-\d\d-\d\dT/.test(text)) return t('time.utc', { time: text.slice(0, 16).replace('T', ' ') });
+  return VALUE_LABELS[field]?.(text) ?? text;
 }
 
+/**
+ * @param {'label' | 'div'} tag
+ * @param {string} field
+ * @param {string} caption
+ * @param {Child} control
+ */
 const fieldRow = (tag, field, caption, control) =>
   h(tag, { class: 'line', 'data-field': field }, h('span', caption), h('div', control));
 
-/** Returns constructors for controls that show `values` and call `onInput(field, value)` when edited. */
-export function controls(values, onInput) {
+/**
+ * Returns constructors for controls that show `values` and, when edited, update it and call `onChange`.
+ * @template {Record<string, string | string[] | null>} Values
+ * @param {Values} values
+ * @param {() => void} onChange
+ */
+export function controls(values, onChange) {
+  /**
+   * @param {string} field
+   * @param {string | string[]} value
+   */
+  const onInput = (field, value) => { Object.assign(values, { [field]: value }); onChange(); };
+  /** @param {string} field */
+  const listOf = field => /** @type {string[]} */ (values[field]);
+  /**
+   * @param {string} field
+   * @param {string} value
+   * @param {boolean} disabled
+   */
   const radio = (field, value, disabled) => h('input', {
     type: 'radio', name: field, value, checked: values[field] === value, disabled, onchange: () => onInput(field, value),
   });
+  /**
+   * @param {string} field
+   * @param {string} value
+   */
   const checkbox = (field, value) => h('input', {
-    type: 'checkbox', name: field, value, checked: values[field].includes(value),
+    type: 'checkbox', name: field, value, checked: listOf(field).includes(value),
     onchange: event => {
-      const others = values[field].filter(item => item !== value);
+      const others = listOf(field).filter(item => item !== value);
       onInput(field, event.target.checked ? [...others, value] : others);
     },
   });
   return {
+    /**
+     * @param {FieldOf<Values, string>} field
+     * @param {string} caption
+     * @param {Props<HTMLInputElement>} props
+     */
     text: (field, caption, props) => fieldRow('label', field, caption,
       h('input', { name: field, value: values[field], oninput: event => onInput(field, event.target.value), ...props })),
 
+    /**
+     * @param {FieldOf<Values, string>} field
+     * @param {string} caption
+     * @param {number} rows
+     */
     textArea: (field, caption, rows) => fieldRow('label', field, caption,
       h('textarea', { name: field, rows, oninput: event => onInput(field, event.target.value) }, values[field])),
 
-    /** A comma-separated list. `normalize` is applied to each item. */
+    /**
+     * A comma-separated list. `normalize` is applied to each item.
+     * @param {FieldOf<Values, string[]>} field
+     * @param {string} caption
+     * @param {string} placeholder
+     * @param {(item: string) => string} [normalize]
+     */
     list: (field, caption, placeholder, normalize = item => item) => fieldRow('label', field, caption, h('input', {
-      name: field, placeholder, value: values[field].join(', '),
+      name: field, placeholder, value: listOf(field).join(', '),
       oninput: event => onInput(field, event.target.value.split(/[,;\s]+/).filter(Boolean).map(normalize)),
     })),
 
-    /** A date and time in UTC. */
+    /**
+     * A date and time in UTC.
+     * @param {FieldOf<Values, string>} field
+     * @param {string} caption
+     */
     time: (field, caption) => fieldRow('label', field, caption, h('input', {
-      type: 'datetime-local', name: field, value: values[field].slice(0, 16),
+      type: 'datetime-local', name: field, value: values[field]?.slice(0, 16),
       onchange: event => onInput(field, event.target.value && `${event.target.value}:00Z`),
     })),
 
+    /**
+     * @template {string} T
+     * @param {FieldOf<Values, string | null>} field
+     * @param {string} caption
+     * @param {T[]} options
+     * @param {(value: T) => Child} render
+     * @param {boolean} [disabled]
+     */
     radios: (field, caption, options, render, disabled = false) => fieldRow('div', field, caption,
       h('div', { class: 'choice', role: 'radiogroup', 'aria-label': caption },
         options.map(value => h('label', radio(field, value, disabled), render(value))))),
 
+    /**
+     * @param {FieldOf<Values, string[]>} field
+     * @param {string} caption
+     * @param {string[]} options
+     * @param {(value: string) => Child} render
+     */
     checkboxes: (field, caption, options, render) => fieldRow('div', field, caption,
       h('div', { class: 'checkboxes', role: 'group', 'aria-label': caption },
         options.map(value => h('label', checkbox(field, value), render(value))))),
@@ -71,19 +140,21 @@ export function controls(values, onInput) {
 /**
  * Shows `error` beside its field and focuses that field. Clears the previous error first, so `null` only clears.
  * Returns false if the form has no such field.
+ * @param {HTMLFormElement} form
+ * @param {import('./api.js').ApiError | null} error
  */
 export function showFieldError(form, error) {
   const previous = form.querySelector('.invalid');
   previous?.classList.remove('invalid');
-  previous?.querySelector('.problem').remove();
+  previous?.querySelector('.problem')?.remove();
   for (const name of ['aria-invalid', 'aria-describedby']) form.querySelector(`[${name}]`)?.removeAttribute(name);
   const row = error?.field && form.querySelector(`[data-field="${error.field}"]`);
-  if (!row) return false;
+  if (!error || !row) return false;
   row.classList.add('invalid');
-  row.lastElementChild.append(h('p', { class: 'problem', role: 'alert', id: 'field-error' }, error.message));
+  row.lastElementChild?.append(h('p', { class: 'problem', role: 'alert', id: 'field-error' }, error.message));
   const details = row.closest('details');
   if (details) details.open = true;
-  const control = row.querySelector('input, textarea');
+  const control = /** @type {HTMLElement} */ (row.querySelector('input, textarea'));
   control.setAttribute('aria-invalid', 'true');
   control.setAttribute('aria-describedby', 'field-error');
   control.focus();

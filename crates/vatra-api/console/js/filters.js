@@ -6,8 +6,15 @@ import { SECTORS } from './enums.js';
 import { formatNumber, label, t } from './i18n.js';
 import { textOf } from './language.js';
 
+/**
+ * @template {keyof Api<'ResponseView'>} Field
+ * @param {Field} field
+ * @param {Api<'ResponseView'>[Field]} value
+ * @returns {(alert: Alert) => boolean}
+ */
 const anyResponse = (field, value) => alert =>
   Object.values(alert.responses).some(response => response[field] === value);
+/** @type {Record<string, [name: string, test: (alert: Alert) => boolean]>} */
 const QUICK_FILTERS = {
   all: [t('filter.all'), () => true],
   unacknowledged: [t('filter.unacknowledged'), isUnacknowledged],
@@ -19,12 +26,13 @@ const DEFAULTS = { quick: 'all', sector: '', owner: '', text: '' };
 
 /** The active filters. They are kept here so that they survive a visit to another view. */
 export const filters = { ...DEFAULTS };
-export const isFiltered = () => Object.keys(DEFAULTS).some(name => filters[name] !== DEFAULTS[name]);
+export const isFiltered = () => Object.entries(DEFAULTS).some(([name, value]) => filters[/** @type {keyof typeof DEFAULTS} */ (name)] !== value);
 export const clearFilters = () => Object.assign(filters, DEFAULTS);
 
+/** @param {Alert} alert */
 export function matches(alert) {
   if (!QUICK_FILTERS[filters.quick][1](alert)) return false;
-  if (filters.sector && !alert.sectors.includes(filters.sector)) return false;
+  if (filters.sector && !alert.sectors.some(sector => sector === filters.sector)) return false;
   if (filters.owner && alert.owner !== filters.owner) return false;
   if (!filters.text) return true;
   const texts = [alert.title, textOf(alert).title, alert.code, alert.owner, nameOf(alert.owner), alert.kind,
@@ -33,17 +41,33 @@ export function matches(alert) {
   return texts.join(' ').toLowerCase().includes(filters.text);
 }
 
-/** Creates the toolbar. `render(alerts)` updates counts and options in place, so that an open menu stays open. */
+/**
+ * Creates the toolbar. `render(alerts)` updates counts and options in place, so that an open menu stays open.
+ * @param {HTMLElement} arrivals
+ * @param {() => void} onChange
+ */
 export function toolbar(arrivals, onChange) {
+  /**
+   * @param {keyof typeof DEFAULTS} field
+   * @param {string} value
+   */
   const setFilter = (field, value) => { filters[field] = value; onChange(); };
   const quick = Object.entries(QUICK_FILTERS).map(([id, [name, test]]) => {
     const count = h('i');
     return { id, test, count, button: h('button', { onclick: () => setFilter('quick', id) }, name, count) };
   });
+  /**
+   * @param {keyof typeof DEFAULTS} field
+   * @param {string} caption
+   */
   const select = (field, caption) => {
     const element = h('select', { 'aria-label': caption, onchange: () => setFilter(field, element.value) });
     return {
       element,
+      /**
+       * @param {[value: string, isPresent: boolean][]} options
+       * @param {(value: string) => string} labelOf
+       */
       render(options, labelOf) {
         const shown = options.filter(([value, isPresent]) => isPresent || filters[field] === value);
         patch(element, h('option', { value: '' }, caption),
@@ -59,6 +83,7 @@ export function toolbar(arrivals, onChange) {
   return {
     element: h('div', { class: 'toolbar', role: 'group', 'aria-label': t('filter.label') },
       quick.map(({ button }) => button), sector.element, owner.element, h('span', { class: 'grow' }), arrivals, publish),
+    /** @param {Alert[]} alerts */
     render(alerts) {
       for (const { id, test, count, button } of quick) {
         const number = alerts.filter(alert => !alert.exercise && test(alert)).length;

@@ -2,7 +2,7 @@
 
 import state, { exercises, mayAddress, ownMember, readOnlyReason } from './state.js';
 import { h, kbd, patch, setChildren } from './dom.js';
-import { ApiError, NetworkError, request } from './api.js';
+import { ApiError, NetworkError, messageOf, request } from './api.js';
 import { errorLine } from './dialog.js';
 import { changesOf, discardDraft, hasDraft, openDraft, publishRequest, rebase, saveDraft } from './draft.js';
 import { ACTIONS, CERTAINTIES, KINDS, SECTORS, SEVERITIES, URGENCIES, strictestTlp } from './enums.js';
@@ -13,42 +13,62 @@ import { allowedTlpLevels, audienceOptions, confirmRed, missingKeyWarning, needs
   recipientsPreview } from './recipients.js';
 import { toast } from './toast.js';
 
-/** The fields in the collapsed section of the form. */
+/**
+ * The fields in the collapsed section of the form.
+ * @type {(keyof FormValues)[]}
+ */
 const OPTIONAL_FIELDS = ['urgency', 'certainty', 'countries', 'vulnerabilities', 'lang', 'expires'];
 
+/** @param {string | undefined} id */
 const formTitle = id => (id ? t('form.editTitle') : t('form.publishTitle'));
 
+/**
+ * @param {HTMLElement} main
+ * @param {string | undefined} id
+ * @returns {View}
+ */
 export function openForm(main, id) {
+  /** @type {ReturnType<typeof renderForm> | null} */
   let form = null;
   let isClosed = false;
+  /** @param {string} message */
   const showError = message => setChildren(main, h('div', { class: 'empty' }, h('p', message),
     h('a', { class: 'button', href: id ? `#/alert/${id}` : '#/board' }, t('common.back'))));
 
-  /** Shows a draft. The form is rebuilt when the draft is discarded or rebased on a concurrent change. */
+  /**
+   * Shows a draft. The form is rebuilt when the draft is discarded or rebased on a concurrent change.
+   * @param {Draft} draft
+   */
   function show(draft) {
     const onDiscard = () => { discardDraft(id); open(); };
+    /**
+     * @param {Api<'AlertView'>} alert
+     * @param {string | null} etag
+     */
     const onConflict = (alert, etag) => {
       const changes = rebase(draft, alert, etag);
       show(draft);
-      form.showNotice(h('p', h('b', t('form.stale')), ' ', t('form.reviewChanges')), h('ul', changes.map(changeItem)));
+      form?.showNotice(h('p', h('b', t('form.stale')), ' ', t('form.reviewChanges')), h('ul', changes.map(changeItem)));
     };
     form = renderForm(main, draft, onDiscard, onConflict);
   }
 
   async function open() {
     // A draft can be edited while the node is offline. Only sending is disabled.
-    if (readOnlyReason() && !state.offlineSince) return showError(readOnlyReason());
-    let view = { data: null, etag: null };
+    const reason = readOnlyReason();
+    if (reason && !state.offlineSince) return showError(reason);
+    let view = null;
     try {
-      if (id) view = await request('GET', `/alerts/${id}`);
+      if (id) view = await request('GET', '/alerts/{id}', { id });
     } catch (error) {
-      if (!hasDraft(id)) return showError(error.message);
+      if (!hasDraft(id)) return showError(messageOf(error));
     }
     if (isClosed) return;
-    if (view.data && !view.data.writers.includes(ownMember())) return showError(t('form.editForbidden'));
-    if (view.data && readOnlyReason(view.data)) return showError(readOnlyReason(view.data));
-    show(openDraft(id, view.data, view.etag));
-    form.focus();
+    if (view && !view.data.writers.includes(ownMember())) return showError(t('form.editForbidden'));
+    const alertReason = view && readOnlyReason(view.data);
+    if (alertReason) return showError(alertReason);
+    show(openDraft(id, view?.data, view?.etag ?? null));
+    form?.focus();
   }
 
   open();
@@ -60,18 +80,24 @@ export function openForm(main, id) {
   };
 }
 
+/** @param {ReturnType<typeof rebase>[number]} change */
 function changeItem({ field, value, isEdited }) {
   const text = [value].flat().map(item => fieldValueLabel(field, item)).join(', ');
   return h('li', rich('form.fieldChanged', { field: label('field', field), value: h('bdi', text) }),
     isEdited && [' ', t('form.ownValueKept')]);
 }
 
+/**
+ * @param {HTMLElement} main
+ * @param {Draft} draft
+ * @param {() => void} onDiscard
+ * @param {(alert: Api<'AlertView'>, etag: string | null) => void} onConflict
+ */
 function renderForm(main, draft, onDiscard, onConflict) {
   const { id, values } = draft;
   let isSending = false;
 
-  const { text, textArea, list, time, radios, checkboxes } = controls(values, (field, value) => {
-    values[field] = value;
+  const { text, textArea, list, time, radios, checkboxes } = controls(values, () => {
     saveDraft(draft);
     preview();
   });
@@ -80,10 +106,11 @@ function renderForm(main, draft, onDiscard, onConflict) {
   /** Returns the values with the effective audience. An exercise alert goes to all members of the exercise. */
   const effectiveValues = () => ({
     ...values,
-    audience: exercises().find(item => item.exercise.name === values.exercise)?.audience ?? values.audience,
+    audience: exercises().find(item => item.exercise?.name === values.exercise)?.audience ?? values.audience,
   });
   // Keep an ended exercise selected, so that its draft cannot silently become a real alert.
-  const realms = [...new Set(['', values.exercise ?? '', ...exercises().map(item => item.exercise.name)])];
+  const realms = [...new Set(['', values.exercise ?? '', ...exercises().map(item => item.exercise?.name ?? '')])];
+  /** @param {string} name */
   const realmLabel = name => (name ? t('form.exercise', { name }) : t('form.real'));
   const notice = h('div', { class: 'notice', role: 'alert' });
   const recipients = h('aside', { 'aria-label': t('recipients.title') });
@@ -107,7 +134,7 @@ function renderForm(main, draft, onDiscard, onConflict) {
       textArea('instruction', t('field.instruction'), 2),
       textArea('body', t('field.body'), 9),
       checkboxes('actions', t('field.actions'), ACTIONS, VALUE_LABELS.actions),
-      h('details', { open: OPTIONAL_FIELDS.some(field => values[field]?.length > 0) },
+      h('details', { open: OPTIONAL_FIELDS.some(field => values[field]?.length) },
         h('summary', t('form.moreOptions')),
         radios('urgency', t('field.urgency'), URGENCIES, VALUE_LABELS.urgency),
         radios('certainty', t('field.certainty'), CERTAINTIES, VALUE_LABELS.certainty),
@@ -123,7 +150,7 @@ function renderForm(main, draft, onDiscard, onConflict) {
     if (!values.title.trim()) return t('form.titleRequired');
     if (!id && realms.length > 1 && values.exercise === null) return t('form.realmRequired');
     if (!values.severity) return t('form.severityRequired');
-    if (!allowedTlpLevels(draft.base.tlp).includes(values.tlp)) return t('form.tlpRequired');
+    if (!values.tlp || !allowedTlpLevels(draft.base.tlp).includes(values.tlp)) return t('form.tlpRequired');
     if (needsAudience(values.tlp) && !values.audience.length && !values.exercise) {
       return id ? t('form.changeRecipientsFirst') : t('form.recipientsRequired');
     }
@@ -165,36 +192,43 @@ function renderForm(main, draft, onDiscard, onConflict) {
     setChildren(problem);
     preview();
     try {
-      const { data } = id ? await update() : await publish();
+      const { data } = id ? await update(id) : await publish();
       discardDraft(id);
       toast(missingKeyWarning(data) ?? (id ? t('form.updated') : t('form.published')));
       location.hash = `#/alert/${data.id}`;
     } catch (error) {
       isSending = false;
       preview();
-      if (error instanceof ApiError && error.current) onConflict(error.current, error.etag);
+      if (error instanceof ApiError && error.current && 'severity' in error.current) onConflict(error.current, error.etag);
       else if (error instanceof NetworkError) setChildren(problem, t('form.noResponse'));
-      else if (!showFieldError(form, error)) setChildren(problem, error.message);
+      else if (!(error instanceof ApiError && showFieldError(form, error))) setChildren(problem, messageOf(error));
     }
   }
 
   async function publish() {
     const { body, key } = publishRequest(draft);
-    return request('POST', '/alerts', { body, headers: { 'Idempotency-Key': key } });
+    const { data } = await request('POST', '/alerts', { body, headers: { 'Idempotency-Key': key } });
+    // The response is a preview only if the query asks for one.
+    return { data: /** @type {Exclude<typeof data, Api<'Preview'>>} */ (data) };
   }
 
-  async function update() {
-    return request('PATCH', `/alerts/${id}`, { body: changesOf(draft), headers: { 'If-Match': draft.etag } });
+  /** @param {string} id */
+  async function update(id) {
+    return request('PATCH', '/alerts/{id}', { id, body: changesOf(draft), headers: { 'If-Match': draft.etag } });
   }
 
-  /** Warns if the alert was edited concurrently. Member responses do not change the ETag. */
-  async function checkVersion() {
-    const { data, etag } = await request('GET', `/alerts/${id}`);
+  /**
+   * Warns if the alert was edited concurrently. Member responses do not change the ETag.
+   * @param {string} id
+   */
+  async function checkVersion(id) {
+    const { data, etag } = await request('GET', '/alerts/{id}', { id });
     if (etag === draft.etag) return;
     showNotice(h('p', h('b', t('form.stale')), ' ',
       h('button', { type: 'button', onclick: () => onConflict(data, etag) }, t('form.showChanges'))));
   }
 
+  /** @param {...Child} children */
   const showNotice = (...children) => setChildren(notice, children);
   form.addEventListener('keydown', event => {
     if (event.key !== 'Enter' || !(event.ctrlKey || event.metaKey)) return;
@@ -205,10 +239,11 @@ function renderForm(main, draft, onDiscard, onConflict) {
   preview();
   return {
     showNotice,
-    focus: () => form.querySelector('[name=title]').focus(),
+    focus: () => /** @type {HTMLElement} */ (form.querySelector('[name=title]')).focus(),
+    /** @param {Changes} changes */
     update(changes) {
       if (changes.isStatus) preview();
-      if (id && changes.alerts.has(id) && !isSending) checkVersion();
+      if (id && changes.alerts.has(id) && !isSending) checkVersion(id);
     },
   };
 }

@@ -6,6 +6,7 @@ import { SEVERITIES } from './enums.js';
 import { label, t } from './i18n.js';
 import { MEMBER_STATUSES, severityIcon, statusIcon, statusLabel } from './icons.js';
 
+/** @type {[keys: string[], description: string][]} */
 const SHORTCUTS = [
   [['1', '2', '3'], t('help.views')],
   [['j', 'k'], t('help.move')],
@@ -25,7 +26,11 @@ const SHORTCUTS = [
   [['t'], t('help.theme')],
 ];
 
-/** Opens the dialog. `onToggle` enables or disables single-key shortcuts, as WCAG 2.1.4 requires. */
+/**
+ * Opens the dialog. `onToggle` enables or disables single-key shortcuts, as WCAG 2.1.4 requires.
+ * @param {boolean} hasShortcuts
+ * @param {(isOn: boolean) => void} onToggle
+ */
 export function openHelp(hasShortcuts, onToggle) {
   openDialog({ class: 'help', 'aria-label': t('help.title') }, [
     h('div', h('h2', t('help.shortcuts')),

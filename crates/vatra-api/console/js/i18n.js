@@ -5,41 +5,68 @@
 import { h } from './dom.js';
 import { LOCALE, MESSAGES } from './messages.js';
 
+/** @type {Record<string, string | Record<string, string> | undefined>} */
+const catalogue = MESSAGES;
 const pluralRules = new Intl.PluralRules(LOCALE);
 const numberFormat = new Intl.NumberFormat(LOCALE);
 const listFormat = new Intl.ListFormat(LOCALE);
 
-/** Formats a number with the locale's separators. */
+/**
+ * Formats a number with the locale's separators.
+ * @param {number} number
+ */
 export const formatNumber = number => numberFormat.format(number);
 
-/** Formats strings as a list for use inside a sentence: `EE, LT and PL`. */
+/**
+ * Formats strings as a list for use inside a sentence: `EE, LT and PL`.
+ * @param {string[]} items
+ */
 export const formatList = items => listFormat.format(items);
 
-/** Returns the message for `key` as a string. For a plural message, `params.count` selects the form. */
+/**
+ * Returns the message for `key` as a string. For a plural message, `params.count` selects the form.
+ * @param {MessageKey} key
+ * @param {Record<string, string | number>} [params]
+ */
 export const t = (key, params = {}) => interpolate(template(key, params), params).join('');
 
 /**
  * Returns the message for `key` as an array of children for `h`. Parameters may be DOM nodes.
  * Only the catalogue text is scanned for `<b>` tags, so a parameter cannot inject markup.
+ * @param {MessageKey} key
+ * @param {Record<string, Child>} [params]
  */
 export const rich = (key, params = {}) => template(key, params).split(/<\/?b>/)
   .map((text, index) => (index % 2 ? h('b', interpolate(text, params)) : interpolate(text, params)));
 
-/** Returns the label of an enum value. A value from a newer node has no label and is shown as words. */
-export const label = (group, value) => MESSAGES[`${group}.${value}`]
+/**
+ * Returns the label of an enum value. A value from a newer node has no label and is shown as words.
+ * @param {string} group
+ * @param {string | null | undefined} value
+ */
+export const label = (group, value) => /** @type {string | undefined} */ (catalogue[`${group}.${value}`])
   ?? String(value ?? '').replaceAll(/[-_]/g, ' ').replace(/^./, letter => letter.toUpperCase());
 
+/**
+ * @param {string} key
+ * @param {Record<string, Child>} params
+ */
 function template(key, { count }) {
-  const message = MESSAGES[key];
+  const message = catalogue[key];
   if (message === undefined) {
     // Do not throw: a missing message must not prevent an alert from being shown.
     console.error(`missing message: ${key}`);
     return key;
   }
-  return typeof message === 'string' ? message : message[pluralRules.select(count)] ?? message.other;
+  return typeof message === 'string' ? message : message[pluralRules.select(Number(count))] ?? message.other;
 }
 
+/**
+ * @param {string} text
+ * @param {Record<string, Child>} params
+ */
 function interpolate(text, params) {
+  /** @param {Child} value */
   const format = value => (typeof value === 'number' ? formatNumber(value) : value);
   // Splitting on a capture group puts the placeholder names at the odd indexes.
   return text.split(/\{(\w+)\}/).map((part, index) => (index % 2 ? format(params[part]) : part))

@@ -3,21 +3,33 @@
 import { h, svg } from './dom.js';
 import { label, t } from './i18n.js';
 
-/** Renders four bars, filled according to the severity. */
+/**
+ * Renders four bars, filled according to the severity.
+ * @param {Api<'Severity'>} severity
+ */
 export function severityIcon(severity) {
-  const level = { extreme: 4, severe: 3, moderate: 2, minor: 1 }[severity] ?? 0;
+  const level = ['minor', 'moderate', 'severe', 'extreme'].indexOf(severity) + 1;
   const bars = [0, 1, 2, 3].map(n => svg('rect',
     { x: 1 + n * 4, y: 10 - n * 3, width: 3, height: 4 + n * 3, rx: .6, class: n < level ? 'on' : 'off' }));
   return svg('svg', { class: `severity ${severity}`, viewBox: '0 0 17 15', 'aria-hidden': 'true' }, bars);
 }
 
-/** Returns a TLP 2.0 label such as `TLP:AMBER`. The standard does not allow it to be translated. */
+/**
+ * Returns a TLP 2.0 label such as `TLP:AMBER`. The standard does not allow it to be translated.
+ * @param {string} tlp
+ */
 export const tlpText = tlp => `TLP:${tlp.toUpperCase()}`;
 
-/** Renders a TLP label in the colours that FIRST prescribes. */
+/**
+ * Renders a TLP label in the colours that FIRST prescribes.
+ * @param {Tlp} tlp
+ */
 export const tlpBadge = tlp => h('span', { class: 'tlp', 'data-tlp': tlp }, tlpText(tlp));
 
-/** Renders a padlock and the codes of the members that can decrypt the alert. */
+/**
+ * Renders a padlock and the codes of the members that can decrypt the alert.
+ * @param {string[]} audience
+ */
 export const sealedBadge = audience => h('b', { class: 'tag sealed' },
   svg('svg', { viewBox: '0 0 16 16', role: 'img', 'aria-label': t('tag.sealed') },
     svg('path', { d: 'M3.5 7.5h9v6h-9zM5.5 7.5V5a2.5 2.5 0 0 1 5 0v2.5' })), audience.join(' '));
@@ -25,7 +37,9 @@ export const sealedBadge = audience => h('b', { class: 'tag sealed' },
 // Circles show delivery status. Squares show the member's own assessment.
 const ring = () => svg('circle', { cx: 8, cy: 8, r: 5.5 });
 const box = () => svg('rect', { x: 2.5, y: 2.5, width: 11, height: 11, rx: 2 });
+/** @param {string} d */
 const path = d => svg('path', { d });
+/** @type {Record<string, () => SVGElement[]>} */
 const STATUS_SHAPES = {
   missing: () => [svg('circle', { cx: 8, cy: 8, r: 5.5, class: 'dash' })],
   received: () => [ring()],
@@ -42,13 +56,21 @@ const STATUS_SHAPES = {
 };
 export const MEMBER_STATUSES = Object.keys(STATUS_SHAPES);
 
+/** @param {string} status */
 export const statusIcon = status => svg('svg',
   { class: `status ${status}`, viewBox: '0 0 16 16', 'aria-hidden': 'true' }, STATUS_SHAPES[status]());
 
+/** @param {string} status */
 export const statusLabel = status => label('memberStatus', status);
 
-/** Selects the status to display. A member's assessment takes precedence over the delivery mark. */
-export const displayStatus = ({ mark, assessment }) => (STATUS_SHAPES[assessment] ? assessment : mark);
+/**
+ * Selects the status to display. A member's assessment takes precedence over the delivery mark.
+ * @param {{ mark: string, assessment: Api<'Assessment'> | null }} progress
+ */
+export const displayStatus = ({ mark, assessment }) => (assessment && assessment in STATUS_SHAPES ? assessment : mark);
 
-/** Renders a status icon with its label. */
+/**
+ * Renders a status icon with its label.
+ * @param {string} status
+ */
 export const statusBadge = status => h('span', { class: 'labelled' }, statusIcon(status), h('span', statusLabel(status)));

@@ -2,15 +2,18 @@
 
 import { LOCALE } from './messages.js';
 
+/** @param {string} tag */
 const primarySubtag = tag => tag.toLowerCase().split('-')[0];
 
+/** @param {string} tag */
 export function languageName(tag) {
-  try { return new Intl.DisplayNames(LOCALE, { type: 'language' }).of(tag); } catch { return tag; }
+  try { return new Intl.DisplayNames(LOCALE, { type: 'language' }).of(tag) ?? tag; } catch { return tag; }
 }
 
 /**
  * Returns the text to display as `{ title, body, lang, isTranslated, isForeign }`.
  * `isForeign` is true if neither the original nor a translation is in one of the preferred languages.
+ * @param {Api<'AlertView'>} alert
  */
 export function textOf({ title, body, lang, translations = {} }) {
   const original = { title, body, lang, isTranslated: false, isForeign: false };

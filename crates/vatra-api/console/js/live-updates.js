@@ -1,12 +1,12 @@
 // Keeps the client state in sync with the node: loads a snapshot, follows the event stream and polls the status.
 
 import state, { emit, isUnreachable, members, progressOf, unacknowledgedFlashAlerts, withDefaults } from './state.js';
-import { ApiError, NetworkError, fetchAll, fetchPages, request, streamEvents } from './api.js';
+import { ApiError, NetworkError, fetchAll, fetchPages, messageOf, request, streamEvents } from './api.js';
 import { t } from './i18n.js';
 import { now } from './time.js';
 import { SEVERITIES } from './enums.js';
 
-const REALMS = 'realm=ops,exercise';
+const REALMS = 'ops,exercise';
 const STATUS_INTERVAL_MS = 5000;
 const STATUS_TIMEOUT_MS = 4000;
 const RETRY_MS = 1000;
@@ -19,6 +19,7 @@ const MARKS_DELAY_MS = 1500;
 /** The pause between refreshes of the marks is at least this multiple of the last refresh's duration. */
 const MARKS_PAUSE_FACTOR = 20;
 
+/** @type {AbortController | null} */
 let running = null;
 let lastEventAt = -Infinity;
 
@@ -27,14 +28,18 @@ let lastEventAt = -Infinity;
 let isLeader = !navigator.locks;
 const needsStream = () => isLeader || !document.hidden;
 
+/** @param {AbortSignal} signal */
 function requestLeadership(signal) {
   navigator.locks?.request('vatra.watch', { signal }, () => new Promise(resolve => {
     isLeader = true;
-    signal.addEventListener('abort', () => { isLeader = false; resolve(); });
+    signal.addEventListener('abort', () => { isLeader = false; resolve(null); });
   })).catch(() => null);
 }
 
-/** Returns a signal that aborts once this tab has been hidden for a while, unless it is the leader. */
+/**
+ * Returns a signal that aborts once this tab has been hidden for a while, unless it is the leader.
+ * @param {AbortSignal} signal
+ */
 function untilHidden(signal) {
   const hidden = new AbortController();
   const check = () => setTimeout(() => { if (!needsStream()) hidden.abort(); }, HIDDEN_GRACE_MS);
@@ -43,12 +48,13 @@ function untilHidden(signal) {
   return hidden.signal;
 }
 
+/** @param {number} milliseconds */
 const sleep = milliseconds => new Promise(resolve => { setTimeout(resolve, milliseconds); });
 
 /** Loads the data that all views need, and keeps it up to date until `stop` is called. */
 export async function start() {
-  const [me, status, charter] = await Promise.all(['/me', '/status', '/charter'].map(path => request('GET', path)));
-  Object.assign(state, { me: me.data, status: status.data, charter: charter.data, offlineSince: null });
+  const [me, status, charter] = await Promise.all([request('GET', '/me'), request('GET', '/status'), request('GET', '/charter')]);
+  [state.me, state.status, state.charter, state.offlineSince] = [me.data, status.data, charter.data, null];
   running = new AbortController();
   requestLeadership(running.signal);
   pollStatus(running.signal);
@@ -61,6 +67,7 @@ export function stop() {
   Object.assign(state, { me: null, alerts: new Map(), contacts: new Map(), isLoaded: false });
 }
 
+/** @param {AbortSignal} signal */
 async function pollStatus(signal) {
   while (!signal.aborted) {
     await sleep(state.offlineSince ? RETRY_MS : STATUS_INTERVAL_MS);
@@ -72,7 +79,7 @@ async function pollStatus(signal) {
 export async function refreshStatus() {
   try {
     const { data } = await request('GET', '/status', { timeoutMs: STATUS_TIMEOUT_MS });
-    Object.assign(state, { status: data, offlineSince: null });
+    [state.status, state.offlineSince] = [data, null];
     if (data.charter_epoch !== state.charter.epoch) {
       state.charter = (await request('GET', '/charter')).data;
       emit(changes => { changes.isCharter = true; });
@@ -84,15 +91,17 @@ export async function refreshStatus() {
   emit(changes => { changes.isStatus = true; });
 }
 
+/** @param {AbortSignal} signal */
 async function followStream(signal) {
+  /** @type {string | null} */
   let cursor = null;
   while (!signal.aborted) {
     if (!needsStream()) { await sleep(RETRY_MS / 4); continue; }
     let hasTimedOut = true;
     const hidden = untilHidden(signal);
     try {
-      const from = cursor === null ? 'from=now' : `cursor=${encodeURIComponent(cursor)}`;
-      const query = `${from}&status_changes=true&${REALMS}`;
+      /** @type {QueryOf<'GET', '/stream.ndjson'>} */
+      const query = { from: cursor === null ? 'now' : undefined, cursor: cursor ?? undefined, status_changes: true, realm: REALMS };
       for await (const event of streamEvents(query, AbortSignal.any([signal, hidden]))) {
         if (signal.aborted) return;
         // Load the snapshot after the stream has opened, so that no change is missed between the two.
@@ -105,7 +114,7 @@ async function followStream(signal) {
       }
     } catch (error) {
       // Report any failure, because the user must know that updates have stopped. The loop then retries.
-      if (!(error instanceof NetworkError)) [state.streamError, hasTimedOut] = [error.message, false];
+      if (!(error instanceof NetworkError)) [state.streamError, hasTimedOut] = [messageOf(error), false];
     }
     if (signal.aborted) return;
     if (hidden.aborted) continue;
@@ -117,11 +126,13 @@ async function followStream(signal) {
   }
 }
 
+/** @param {AbortSignal} signal */
 async function loadBoard(signal) {
+  /** @type {Map<string, Alert>} */
   const alerts = new Map();
-  for await (const page of fetchPages(`/board?limit=1000&${REALMS}`)) {
+  for await (const page of fetchPages('/board', { query: { limit: 1000, realm: REALMS } })) {
     if (signal.aborted) return;
-    for (const item of page.items) alerts.set(item.id, withDefaults(item));
+    for (const item of page) alerts.set(item.id, withDefaults(item));
     // Show the first page while the others load.
     if (!state.isLoaded) state.alerts = alerts;
     emit(changes => { changes.isReloaded = true; });
@@ -131,12 +142,13 @@ async function loadBoard(signal) {
   // These alerts may have arrived while the stream was disconnected, so raise alarms for them.
   emit(changes => {
     changes.isReloaded = true;
-    unacknowledgedFlashAlerts().forEach(alert => changes.urgent.add(alert.id));
+    for (const alert of unacknowledgedFlashAlerts()) changes.urgent.add(alert.id);
   });
 }
 
+/** @param {AbortSignal} signal */
 async function loadContacts(signal) {
-  const contacts = await fetchAll('/contacts?status=active');
+  const contacts = await fetchAll('/contacts', { query: { status: 'active' } });
   if (signal.aborted) return;
   state.contacts = new Map(contacts.map(contact => [contact.id, contact]));
   emit(changes => { changes.isContacts = true; });
@@ -152,14 +164,20 @@ export async function loadClaims() {
   emit(changes => { for (const id of changed) changes.alerts.add(id); });
 }
 
-function applyEvent({ type = '', subject, data, recordedtime }) {
+/** @param {Api<'Event'>} event */
+function applyEvent({ type, subject, data, recordedtime }) {
   if (type === 'vatra.status.changed') refreshStatus();
   else if (type === 'vatra.reach.changed') { refreshMarksSoon(); emit(changes => { changes.isReach = true; }); }
   else if (type === 'vatra.claims.changed') loadClaims().catch(() => null);
-  else if (/^vatra\.(exercise\.)?alert\./.test(type)) applyAlert(subject, data, recordedtime);
-  else if (type.startsWith('vatra.contact.')) applyContact(subject, data);
+  else if (subject && /^vatra\.(exercise\.)?alert\./.test(type)) applyAlert(subject, /** @type {ReceivedAlert} */ (data), recordedtime ?? undefined);
+  else if (subject && type.startsWith('vatra.contact.')) applyContact(subject, /** @type {Api<'StoredContactView'>} */ (data));
 }
 
+/**
+ * @param {string} id
+ * @param {ReceivedAlert} data
+ * @param {string | undefined} receivedAt
+ */
 function applyAlert(id, data, receivedAt) {
   const before = state.alerts.get(id);
   // For an alert that we may no longer read, the event contains little more than the ID.
@@ -180,24 +198,30 @@ function applyAlert(id, data, receivedAt) {
   }
 }
 
+/**
+ * @param {string} id
+ * @param {Api<'StoredContactView'>} data
+ */
 function applyContact(id, data) {
   if (data.status === 'active' && !data.expired) state.contacts.set(id, data);
   else state.contacts.delete(id);
   emit(changes => { changes.isContacts = true; });
 }
 
-let marksTimer = null;
+let isRefreshScheduled = false;
 let marksPauseMs = MARKS_DELAY_MS;
 let areMarksStale = false;
 
 function refreshMarksSoon() {
   areMarksStale = true;
-  marksTimer ??= setTimeout(async () => {
+  if (isRefreshScheduled) return;
+  isRefreshScheduled = true;
+  setTimeout(async () => {
     const startedAt = performance.now();
     areMarksStale = false;
     await refreshMarks().catch(() => null);
     marksPauseMs = Math.max(MARKS_DELAY_MS, (performance.now() - startedAt) * MARKS_PAUSE_FACTOR);
-    marksTimer = null;
+    isRefreshScheduled = false;
     if (areMarksStale) refreshMarksSoon();
   }, marksPauseMs);
 }
@@ -209,8 +233,8 @@ async function refreshMarks() {
   const pending = new Set([...state.alerts.values()]
     .filter(alert => reachable.some(member => progressOf(alert, member).mark === 'missing')).map(alert => alert.id));
   if (!pending.size) return;
-  for await (const page of fetchPages(`/board?limit=100&${REALMS}`)) {
-    for (const item of page.items) {
+  for await (const page of fetchPages('/board', { query: { limit: 100, realm: REALMS } })) {
+    for (const item of page) {
       pending.delete(item.id);
       const alert = state.alerts.get(item.id);
       if (!alert || JSON.stringify(alert.members) === JSON.stringify(item.members)) continue;

@@ -1,7 +1,7 @@
 // The mesh view, from this node's perspective: round-trip times, replication backlogs, problems and drills.
 
 import state, { hasRole, isUnreachable, otherMembers } from './state.js';
-import { h, inlineCode, patch, setChildren } from './dom.js';
+import { closestTo, h, inlineCode, patch, setChildren } from './dom.js';
 import { request } from './api.js';
 import { drillControls } from './drill.js';
 import { formatList, formatNumber, label, rich, t } from './i18n.js';
@@ -24,6 +24,7 @@ function summary() {
     h('span', { title: t('mesh.digestTooltip') }, rich('mesh.digest', { digest: h('code', digest.slice(0, 8)) })));
 }
 
+/** @param {Peer} peer */
 function linkLabel(peer) {
   if (peer.isUp) return t('mesh.connected');
   if (peer.isUnreachable) return t('member.unreachable');
@@ -31,39 +32,49 @@ function linkLabel(peer) {
   return t('mesh.relayedVia', { members: formatList(peer.relays.map(relay => relay.id)) });
 }
 
-/** Renders a number of entries that remain to be replicated, with the estimated time if there is one. */
+/**
+ * Renders a number of entries that remain to be replicated, with the estimated time if there is one.
+ * @param {number | null} entries
+ * @param {number | null} [eta]
+ */
 function backlog(entries, eta) {
   if (!entries) return h('span', { class: 'none' }, entries === 0 ? '0' : t('mesh.unknown'));
   return [h('b', formatNumber(entries)),
     h('small', ' ', eta ? t('mesh.eta', { duration: formatSeconds(eta) }) : t('mesh.queued'))];
 }
 
+/** @param {Peer} peer */
 function peerRow(peer) {
   const { isUnreachable: isOff, rtt, behind } = peer;
-  const milliseconds = rtt < 10 ? Math.round(rtt * 10) / 10 : Math.round(rtt);
+  const milliseconds = rtt === null ? null : rtt < 10 ? Math.round(rtt * 10) / 10 : Math.round(rtt);
   const cost = peer.cost ? label('linkCost', peer.cost) : '–';
   return h('tr', { 'data-peer': peer.id, class: isOff && 'off' },
     h('th', { scope: 'row' }, h('b', peer.label), peer.name !== peer.label && peer.name),
     h('td', { class: isOff && 'strong', title: peer.reason },
       peer.isCut ? t('mesh.duringDrill', { state: linkLabel(peer) }) : linkLabel(peer)),
     h('td', peer.transports.map(transport => label('transport', transport)).join(', ') || '–'),
-    h('td', { class: 'number-cell' }, rtt === null ? '–' : t('duration.milliseconds', { milliseconds })),
+    h('td', { class: 'number-cell' }, milliseconds === null ? '–' : t('duration.milliseconds', { milliseconds })),
     h('td', peer.cost === 'metered' ? h('b', cost) : cost),
     h('td', formatTime(peer.since)),
     h('td', isOff ? backlog(null) : backlog(behind.entries, behind.eta_seconds)),
     h('td', isOff ? backlog(peer.lacks || null) : backlog(peer.lacks)));
 }
 
+/** @param {Peer[]} peers */
 function table(peers) {
   // List unreachable peers first, then relayed or lagging ones.
+  /** @param {Peer} peer */
   const rank = peer => (peer.isUnreachable ? 0 : !peer.isUp || peer.behind.entries ? 1 : 2);
   return h('table', { class: 'members' },
     h('thead', h('tr', COLUMNS.map(([name, kind]) => h('th', { scope: 'col', class: kind }, name)))),
     h('tbody', [...peers].sort((a, b) => rank(a) - rank(b)).map(peerRow)));
 }
 
+/** @param {(Api<'Issue'> & Partial<Pick<Api<'Finding'>, 'remedy'>>)[]} findings */
 function issues(findings) {
+  /** @param {string} text */
   const sentence = text => inlineCode(text.replace(/^./, letter => letter.toUpperCase()));
+  /** @param {(typeof findings)[number]} finding */
   const item = ({ severity, message, since, remedy }) => h('li', { class: severity },
     h('p', h('b', sentence(message)), since && h('small', ' ', formatAgo(since))), remedy && h('p', sentence(remedy)));
   return h('section', { class: 'issues' }, h('h2', t('mesh.problems')),
@@ -71,6 +82,10 @@ function issues(findings) {
     !hasRole('operator') && h('p', { class: 'hint' }, t('mesh.remediesHidden')));
 }
 
+/**
+ * @param {HTMLElement} main
+ * @returns {View}
+ */
 export function openMesh(main) {
   const map = h('div');
   const report = h('div');
@@ -82,30 +97,34 @@ export function openMesh(main) {
 
   async function load() {
     drill.render();
-    const requests = [request('GET', '/mesh'), hasRole('operator') && request('GET', '/doctor')];
+    const requests = Promise.all([request('GET', '/mesh'), hasRole('operator') && request('GET', '/doctor')]);
     // On failure, keep the previous data. The status bar reports that the node is offline.
-    const [mesh, doctor] = await Promise.all(requests).catch(() => []);
+    const [mesh, doctor] = await requests.catch(() => []);
     if (isClosed || !mesh) return;
     const topology = peersOf(mesh.data);
     patch(map, radar(topology));
     patch(report, summary(), table(topology.peers), issues(doctor ? doctor.data.findings : state.status.issues));
   }
 
-  /** Highlights a peer and its links on the map and in the table. */
+  /**
+   * Highlights a peer and its links on the map and in the table.
+   * @param {string | undefined} id
+   */
   function highlight(id) {
     map.firstElementChild?.classList.toggle('lit', id !== undefined);
     for (const item of page.querySelectorAll('[data-peer], [data-ends]')) {
-      item.classList.toggle('on', item.dataset.peer === id || (item.dataset.ends ?? '').split(' ').includes(id));
+      const ids = (item.getAttribute('data-peer') ?? item.getAttribute('data-ends') ?? '').split(' ');
+      item.classList.toggle('on', ids.some(other => other === id));
     }
   }
-  page.addEventListener('pointerover', event => highlight(event.target.closest('[data-peer]')?.dataset.peer));
+  page.addEventListener('pointerover', event => highlight(closestTo(event, '[data-peer]')?.dataset.peer));
 
   load();
   return {
     title: t('mesh.title'),
     tab: '#/mesh',
     update: changes => { if (changes.isStatus) load(); },
-    keys: { d: () => page.querySelector('form.drill:not([hidden]) input, section.drill button')?.focus() },
+    keys: { d: () => /** @type {HTMLElement | null} */ (page.querySelector('form.drill:not([hidden]) input, section.drill button'))?.focus() },
     close: () => { isClosed = true; },
   };
 }

@@ -1,7 +1,7 @@
 // Polar map of the mesh. This node is at the centre, and each peer's distance shows its round-trip time.
 
 import { ownMember } from './state.js';
-import { h, svg } from './dom.js';
+import { h, required, svg } from './dom.js';
 import { t } from './i18n.js';
 import { formatTime } from './time.js';
 
@@ -13,15 +13,22 @@ const RIM = 286;
 const GAP = 18;
 // Latitude and longitude of each member's capital, so that it appears in the expected direction. Overseas members are
 // moved closer. Other codes are placed to the south.
+/** @type {Record<string, [latitude: number, longitude: number]>} */
 const CAPITALS = { AT: [48, 16], BE: [51, 4], BG: [43, 23], CA: [58, 0], CZ: [50, 14], DE: [51, 7], DK: [56, 13],
   EE: [59, 25], ES: [40, -4], EU: [51, 4], FI: [60, 25], FR: [49, 2], GB: [51, 0], GR: [38, 24],
   HU: [47, 19], IE: [53, -6], IT: [42, 12], LT: [55, 25], LV: [57, 24], MD: [47, 29], NATO: [50, 4], NL: [52, 4],
   NO: [60, 11], PL: [52, 21], PT: [39, -9], RO: [44, 26], SE: [59, 18], SK: [48, 17], UA: [50, 31], US: [56, -4] };
 
-/** Maps a round-trip time in milliseconds to a radius. The scale is logarithmic, with one ring per power of ten. */
+/**
+ * Maps a round-trip time in milliseconds to a radius. The scale is logarithmic, with one ring per power of ten.
+ * @param {number} rtt
+ */
 const radius = rtt => 70 + (Math.log10(Math.min(1000, Math.max(1, rtt))) / 3) * 178;
 
-/** Returns each peer's bearing from our capital in radians, spread out so that the labels do not overlap. */
+/**
+ * Returns each peer's bearing from our capital in radians, spread out so that the labels do not overlap.
+ * @param {Peer[]} peers
+ */
 function bearings(peers) {
   const rad = Math.PI / 180;
   const [lat, lon] = CAPITALS[ownMember()] ?? [50, 10];
@@ -40,7 +47,10 @@ function bearings(peers) {
   return new Map(list.map(item => [item.id, item.at * rad]));
 }
 
-/** Returns the middle of the widest gap between peers, where the scale labels are drawn. */
+/**
+ * Returns the middle of the widest gap between peers, where the scale labels are drawn.
+ * @param {Iterable<number>} angles
+ */
 function widestGap(angles) {
   const sorted = [...angles].sort((a, b) => a - b);
   const gaps = sorted.map((at, index) => [(sorted[index + 1] ?? sorted[0] + 2 * Math.PI) - at, at]);
@@ -48,34 +58,53 @@ function widestGap(angles) {
   return at + gap / 2;
 }
 
+/** @param {number} milliseconds */
 const formatRtt = milliseconds => t('duration.milliseconds', { milliseconds });
 
+/** @param {Peer} peer */
 function captionText(peer) {
   if (peer.isUnreachable) return peer.since ? t('member.since', { time: formatTime(peer.since) }) : t('mesh.neverSeen');
   if (peer.isUp) return peer.rtt === null ? t('mesh.connected') : formatRtt(Math.round(peer.rtt));
   return peer.relays.length ? t('mesh.relayedVia', { members: peer.relays[0].id }) : t('mesh.relayed');
 }
 
+/** @param {ReturnType<typeof import('./peers.js').peersOf>} topology */
 export function radar({ peers, remoteLinks }) {
   const angles = bearings(peers);
 
+  /** @param {Peer} peer */
   const distance = peer => (peer.isUnreachable ? RIM : radius(peer.distance));
+  /**
+   * @param {number} angle
+   * @param {number} r
+   */
   const polar = (angle, r) => [CENTRE + r * Math.sin(angle), CENTRE - r * Math.cos(angle)];
-  const position = peer => (peer ? polar(angles.get(peer.id), distance(peer)) : [CENTRE, CENTRE]);
+  /** @param {Peer | null} peer */
+  const position = peer => (peer ? polar(required(angles.get(peer.id)), distance(peer)) : [CENTRE, CENTRE]);
 
+  /**
+   * @param {Peer | null} a
+   * @param {Peer} b
+   * @param {string} kind
+   * @param {string} ends
+   */
   const line = (a, b, kind, ends) => {
     const [[x1, y1], [x2, y2]] = [position(a), position(b)];
     return svg('line', { x1, y1, x2, y2, class: kind, 'data-ends': ends });
   };
+  /** @param {Peer} peer */
   const directLink = peer => {
     if (peer.isUp) return line(null, peer, `near ${peer.cost ?? ''}`, peer.id);
     if (peer.isUnreachable) return line(null, peer, 'near down', peer.id);
     return line(peer.relays[0], peer, 'near relayed', peer.id);
   };
 
-  /** Renders a peer's caption on the side facing away from the centre, clear of the links. */
+  /**
+   * Renders a peer's caption on the side facing away from the centre, clear of the links.
+   * @param {Peer} peer
+   */
   function caption(peer) {
-    const angle = angles.get(peer.id);
+    const angle = required(angles.get(peer.id));
     const [x, y] = [Math.sin(angle), -Math.cos(angle)];
     const anchor = Math.abs(x) < .35 ? 'middle' : x > 0 ? 'start' : 'end';
     const isOuter = distance(peer) > radius(400);
@@ -84,6 +113,7 @@ export function radar({ peers, remoteLinks }) {
       peer.behind.entries > 0 && !peer.isUnreachable && svg('tspan', { class: 'late', dx: 5 }, `−${peer.behind.entries}`));
   }
 
+  /** @param {Peer} peer */
   const node = peer => {
     const [x, y] = position(peer);
     return svg('g', { class: `node ${peer.isUnreachable ? 'off' : ''} ${peer.isObserver ? 'observer' : ''}`,
@@ -91,14 +121,18 @@ export function radar({ peers, remoteLinks }) {
       svg('circle', { r: 15.5 }), svg('text', { y: 4 }, peer.label), caption(peer));
   };
 
-  /** Renders the hatched arc behind an unreachable peer. */
+  /**
+   * Renders the hatched arc behind an unreachable peer.
+   * @param {Peer} peer
+   */
   function unreachableArc(peer) {
-    const angle = angles.get(peer.id);
+    const angle = required(angles.get(peer.id));
     const [[x1, y1], [x2, y2]] = [polar(angle - .17, RIM), polar(angle + .17, RIM)];
     return svg('path', { class: 'beyond', d: `M${x1} ${y1}A${RIM} ${RIM} 0 0 1 ${x2} ${y2}` });
   }
 
   const free = widestGap(angles.values());
+  /** @param {number} rtt */
   const scale = rtt => {
     const [x, y] = polar(free, radius(rtt));
     return [svg('circle', { cx: CENTRE, cy: CENTRE, r: radius(rtt), class: 'ring' }),
@@ -116,6 +150,10 @@ export function radar({ peers, remoteLinks }) {
 }
 
 export function radarLegend() {
+  /**
+   * @param {string} kind
+   * @param {string} name
+   */
   const sample = (kind, name) => h('span',
     svg('svg', { viewBox: '0 0 40 8', class: 'radar', 'aria-hidden': 'true' },
     svg('line', { x1: 2, y1: 4, x2: 38, y2: 4, class: `near ${kind}` })), name);

@@ -1,9 +1,9 @@
 // Recipients of an alert: the preview beside the form, the TLP:RED confirmation and the readdress dialog.
 
-import state, { connectionOf, hasRole, isUnreachable, mayAddress, members, nameOf, onDuty, otherMembers, ownMember,
+import state, { connectionOf, currentUser, hasRole, isUnreachable, mayAddress, members, nameOf, onDuty, otherMembers, ownMember,
   unreachableLabel } from './state.js';
 import { h, patch, setChildren } from './dom.js';
-import { request } from './api.js';
+import { messageOf, request } from './api.js';
 import { errorLine, openDialog } from './dialog.js';
 import { TLP_LEVELS } from './enums.js';
 import { controls } from './fields.js';
@@ -11,9 +11,13 @@ import { formatList, label, rich, t } from './i18n.js';
 import { sealedBadge, tlpBadge } from './icons.js';
 import { toast } from './toast.js';
 
-/** Returns the TLP levels from `lowest` up to the token's clearance. */
+/**
+ * Returns the TLP levels from `lowest` up to the token's clearance.
+ * @param {Tlp | null} lowest
+ */
 export const allowedTlpLevels = lowest =>
-  TLP_LEVELS.slice(TLP_LEVELS.indexOf(lowest ?? 'clear'), TLP_LEVELS.indexOf(state.me.clearance) + 1);
+  TLP_LEVELS.slice(TLP_LEVELS.indexOf(lowest ?? 'clear'), TLP_LEVELS.indexOf(currentUser().clearance) + 1);
+/** @param {Tlp | null} tlp */
 export const needsAudience = tlp => ![null, 'clear', 'green'].includes(tlp);
 
 /** Returns the members and groups that the token may address. */
@@ -21,21 +25,28 @@ export const audienceOptions = () =>
   [...otherMembers(), ...Object.keys(state.charter.groups).map(name => `@${name}`), '@all']
     .filter(name => mayAddress(recipientsOf({ audience: [name] })));
 
-/** Returns the other members that could read the alert. A restricted alert without an audience has no recipients. */
-export function recipientsOf({ tlp, audience }) {
+/**
+ * Returns the other members that could read the alert. A restricted alert without an audience has no recipients.
+ * @param {{ tlp?: Tlp | null, audience: string[] }} values
+ */
+export function recipientsOf({ tlp = null, audience }) {
   if (!audience.length) return needsAudience(tlp) ? [] : otherMembers();
   const expanded = audience.flatMap(name => (name === '@all' ? members()
     : name.startsWith('@') ? state.charter.groups[name.slice(1)] ?? [] : name));
   return otherMembers().filter(member => expanded.includes(member));
 }
 
-/** Renders the recipients of a draft, with the expected delivery time for each. */
+/**
+ * Renders the recipients of a draft, with the expected delivery time for each.
+ * @param {FormValues} values
+ */
 export function recipientsPreview(values) {
   const { tlp, severity, audience } = values;
   const recipients = recipientsOf(values);
   const count = otherMembers().length;
   // Flash alerts are sent ahead of any backlog on the link.
-  const isFlash = ['extreme', 'severe'].includes(severity);
+  const isFlash = severity === 'extreme' || severity === 'severe';
+  /** @param {string} member */
   const delivery = member => {
     if (isUnreachable(member)) return unreachableLabel(member);
     return isFlash || !connectionOf(member).behind.entries ? t('recipients.immediate') : t('recipients.delayed');
@@ -57,7 +68,11 @@ export function recipientsPreview(values) {
   ];
 }
 
-/** Asks for confirmation before a TLP:RED alert is sent. Resolves to true if the user confirms. */
+/**
+ * Asks for confirmation before a TLP:RED alert is sent. Resolves to true if the user confirms.
+ * @param {Pick<FormValues, 'tlp' | 'audience'>} values
+ * @returns {Promise<boolean>}
+ */
 export const confirmRed = values => new Promise(resolve => {
   const dialog = openDialog({ class: 'prompt', 'aria-label': t('recipients.confirmLabel') }, [
     h('p', rich('recipients.confirm', { tlp: tlpBadge('red'), members: formatList(recipientsOf(values).map(nameOf)) })),
@@ -66,25 +81,37 @@ export const confirmRed = values => new Promise(resolve => {
   ], () => resolve(dialog.returnValue === 'yes'));
 });
 
-/** Returns a warning if a write receipt lists members that have no key for the alert. */
+/**
+ * Returns a warning if a write receipt lists members that have no key for the alert.
+ * @param {Api<'Receipt'>} receipt
+ */
 export const missingKeyWarning = ({ without_key: codes }) =>
   codes && t('recipients.missingKey', { members: formatList(codes) });
 
-/** Returns the members that can read `before` but not `after`. */
+/**
+ * Returns the members that can read `before` but not `after`.
+ * @param {Pick<Alert, 'audience'>} before
+ * @param {Pick<Alert, 'audience'>} after
+ */
 export const removedRecipients = (before, after) => (before.audience ?? members())
   .filter(member => after.audience && !after.audience.includes(member));
 
+/**
+ * @param {Alert} alert
+ * @param {string | null} etag
+ */
 export function openReaddressDialog(alert, etag) {
   // Only an operator may lower the label or add readers.
   const mayWiden = hasRole('operator');
   const mayAddReaders = mayWiden || !alert.audience;
   const options = audienceOptions()
-    .filter(name => mayAddReaders || recipientsOf({ audience: [name] }).every(code => alert.audience.includes(code)));
+    .filter(name => mayAddReaders || recipientsOf({ audience: [name] }).every(code => alert.audience?.includes(code)));
   const selected = (alert.audience ?? ['@all']).filter(code => options.includes(code));
+  /** @type {{ tlp: Tlp, audience: string[], reason: string, open: string[] }} */
   const values = { tlp: alert.tlp, audience: selected, reason: '', open: [] };
   const [summary, problem] = [h('div', { role: 'status' }), errorLine()];
   const button = h('button', { class: 'primary', type: 'button', onclick: send }, t('readdress.submit'));
-  const { radios, checkboxes, text } = controls(values, (field, value) => { values[field] = value; render(); });
+  const { radios, checkboxes, text } = controls(values, render);
   const isUnsealed = () => values.open.length > 0;
 
   function render() {
@@ -102,14 +129,14 @@ export function openReaddressDialog(alert, etag) {
     const audience = isUnsealed() ? ['@federation'] : values.audience;
     const body = { tlp: values.tlp, audience, reason: values.reason.trim() || null };
     try {
-      const { data } = await request('POST', `/alerts/${alert.id}/readdress`, { body, headers: { 'If-Match': etag } });
+      const { data } = await request('POST', '/alerts/{id}/readdress', { id: alert.id, body, headers: { 'If-Match': etag } });
       dialog.close();
       const leftOut = data.left_out
         && t('readdress.leftOut', { fields: formatList(data.left_out.map(field => label('field', field))) });
       toast([missingKeyWarning(data), leftOut].filter(Boolean).join(' ') || t('readdress.done'));
       location.hash = `#/alert/${data.id}`;
     } catch (error) {
-      setChildren(problem, error.message);
+      setChildren(problem, messageOf(error));
     }
   }
 

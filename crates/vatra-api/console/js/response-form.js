@@ -3,20 +3,41 @@
 import { isUnacknowledged, ownMember } from './state.js';
 import { h, kbd, setChildren } from './dom.js';
 import { acknowledgement, sendResponse } from './alert-dialogs.js';
+import { messageOf } from './api.js';
 import { errorLine } from './dialog.js';
 import { ASSISTANCE, OUTLOOKS } from './enums.js';
 import { label, t } from './i18n.js';
 import { loadItem, removeItem, saveItem } from './session-storage.js';
 import { toast } from './toast.js';
 
-/** Creates the form. `currentAlert()` returns the latest version of the alert. Unsent input is saved as a draft. */
+/**
+ * The fields of the form that are filled in.
+ * @typedef {Pick<Api<'ResponseDraft'>, 'assistance' | 'assistance_text' | 'note'>
+ *   & Pick<Api<'Impact'>, 'outlook' | 'text'>} Entered
+ */
+
+/**
+ * Creates the form. `currentAlert()` returns the latest version of the alert. Unsent input is saved as a draft.
+ * @param {string} id
+ * @param {() => Alert | undefined} currentAlert
+ */
 export function responseForm(id, currentAlert) {
   const draftKey = `answer.${id}`;
-  const draft = loadItem(draftKey) ?? {};
+  const draft = /** @type {Entered} */ (loadItem(draftKey) ?? {});
   const problem = errorLine();
+  /**
+   * @param {keyof Entered} name
+   * @param {string} caption
+   * @param {string[]} values
+   * @param {(value: string) => string} render
+   */
   const select = (name, caption, values, render) => h('select', { name, 'aria-label': caption },
     h('option', { value: '' }, caption),
     values.map(value => h('option', { value, selected: draft[name] === value }, render(value))));
+  /**
+   * @param {keyof Entered} name
+   * @param {string} caption
+   */
   const input = (name, caption) => h('input', { name, 'aria-label': caption, placeholder: caption, value: draft[name] });
   const form = h('form', { class: 'more', onsubmit: send, oninput: () => saveItem(draftKey, enteredValues()) },
     h('textarea', { name: 'text', rows: 2, 'aria-label': t('field.impact'), placeholder: t('field.impact') }, draft.text),
@@ -27,10 +48,12 @@ export function responseForm(id, currentAlert) {
   const details = h('details', { open: Object.keys(draft).length > 0 },
     h('summary', t('response.addDetails'), kbd('r')), form);
 
+  /** @returns {Entered} */
   function enteredValues() {
     return Object.fromEntries([...new FormData(form)].filter(([, value]) => value));
   }
 
+  /** @param {Event} event */
   async function send(event) {
     event.preventDefault();
     const alert = currentAlert();
@@ -44,7 +67,7 @@ export function responseForm(id, currentAlert) {
       await sendResponse(id,
         { ...(isUnacknowledged(alert) && acknowledgement()), ...rest, ...((outlook || text) && { impact }) });
     } catch (error) {
-      return setChildren(problem, error.message);
+      return setChildren(problem, messageOf(error));
     }
     removeItem(draftKey);
     form.reset();

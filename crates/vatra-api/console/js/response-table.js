@@ -6,14 +6,21 @@ import { label, t } from './i18n.js';
 import { displayStatus, statusBadge } from './icons.js';
 import { formatTime } from './time.js';
 
-/** Returns the members in the alert's audience, the most affected first. */
+/**
+ * Returns the members in the alert's audience, the most affected first.
+ * @param {Alert} alert
+ */
 export function membersByImpact(alert) {
-  const rank = member => ['affected', 'investigating', 'contained'].indexOf(alert.responses[member]?.assessment) + 1
+  /** @param {string} member */
+  const rank = member => ['affected', 'investigating', 'contained'].indexOf(alert.responses[member]?.assessment ?? '') + 1
     || 9;
   return members().filter(member => alert.audience?.includes(member) ?? true).sort((a, b) => rank(a) - rank(b));
 }
 
-/** Describes a request for or an offer of assistance. Text without an explicit offer counts as a request. */
+/**
+ * Describes a request for or an offer of assistance. Text without an explicit offer counts as a request.
+ * @param {Pick<Api<'ResponseView'>, 'assistance' | 'assistance_text'>} response
+ */
 export function assistanceLabel({ assistance, assistance_text: text }) {
   if (assistance === 'offered') {
     return text ? t('responses.assistanceOfferedWithText', { text }) : t('responses.assistanceOffered');
@@ -22,6 +29,7 @@ export function assistanceLabel({ assistance, assistance_text: text }) {
   return assistance === 'requested' ? t('responses.assistanceRequested') : null;
 }
 
+/** @param {Api<'ResponseView'>} response */
 function responseDetails(response) {
   const assistance = assistanceLabel(response);
   const sightings = (response.sightings ?? []).reduce((sum, item) => sum + (item.count ?? 1), 0);
@@ -32,13 +40,23 @@ function responseDetails(response) {
     ...advisories, label('agreement', response.agreement)].filter(Boolean).map(text => h('p', text));
 }
 
-/** Renders the table. Until `reach` (from `/alerts/{id}/reach`) has loaded, the board's delivery marks are used. */
+/**
+ * Renders the table. Until `reach` (from `/alerts/{id}/reach`) has loaded, the board's delivery marks are used.
+ * @param {Alert} alert
+ * @param {Api<'Reach'> | null} reach
+ * @param {string[]} order
+ */
 export function responseTable(alert, reach, order) {
   const marks = reach ? marksOf(reach) : state.alerts.get(alert.id)?.members ?? {};
+  /**
+   * @param {string} member
+   * @param {Api<'ResponseView'> | undefined} response
+   */
   const acknowledgement = (member, response) => {
     if (response?.acknowledged) return [formatTime(response.acknowledged.at), h('small', response.acknowledged.by)];
     return isUnreachable(member) ? h('span', { class: 'hatch since' }, unreachableLabel(member)) : '–';
   };
+  /** @param {string} member */
   const row = member => {
     const response = alert.responses[member];
     return h('tr', { class: isUnreachable(member) && 'off' },

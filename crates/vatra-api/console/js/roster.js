@@ -20,6 +20,7 @@ const COLUMNS = [t('common.member'), t('roster.localTime'), t('roster.onDuty'), 
   t('roster.otherChannels'), t('roster.languages'), t('roster.lastVerified')];
 const PRINT_COLUMNS = [t('sheet.callLog'), t('sheet.undelivered')];
 
+/** @param {string | null} number */
 async function copyNumber(number) {
   if (!number) return;
   try {
@@ -30,19 +31,28 @@ async function copyNumber(number) {
   }
 }
 
+/** @param {Contact} contact */
 function localTimeCell({ tz }) {
   const local = localTime(tz);
   if (!local) return '–';
   return [h('b', local.time), h('small', local.isNight ? t('roster.night', { offset: local.offset }) : local.offset)];
 }
 
-function shiftCell({ contact, people: [first, second] }) {
+/**
+ * @param {Contact} contact
+ * @param {Duty} duty
+ */
+function shiftCell(contact, { people: [first, second] }) {
   if (!first) return [h('b', contact.name), h('small', t('roster.noShift'))];
   const time = formatTime(first.to);
   return [h('b', first.name),
     h('small', second ? t('roster.shiftWithBackup', { time, name: second.name }) : t('roster.shift', { time }))];
 }
 
+/**
+ * @param {string} member
+ * @param {Duty} duty
+ */
 const phoneCell = (member, { number, phones }) => [
   h('span', { class: 'number' }, number),
   h('button', { class: 'quiet', 'aria-label': t('roster.copyLabel', { member: nameOf(member) }),
@@ -50,10 +60,19 @@ const phoneCell = (member, { number, phones }) => [
   phones[0].comment && h('small', phones[0].comment),
 ];
 
-/** Lists other phone numbers and radio first. Channels that need the internet come last and are not printed. */
-function channelsCell({ contact, phones }) {
+/**
+ * Lists other phone numbers and radio first. Channels that need the internet come last and are not printed.
+ * @param {Contact} contact
+ * @param {Duty} duty
+ */
+function channelsCell(contact, { phones }) {
+  /**
+   * @param {string} name
+   * @param {string} address
+   * @param {boolean} [isOnline]
+   */
   const channel = (name, address, isOnline) => h('p', { class: isOnline && 'online' }, h('small', name), address);
-  const chats = [...(contact.chat ?? [])].sort((a, b) => (b.service === 'radio') - (a.service === 'radio'));
+  const chats = [...(contact.chat ?? [])].sort((a, b) => Number(b.service === 'radio') - Number(a.service === 'radio'));
   return [
     phones.slice(1).map(phone => channel(label('phoneUsage', phone.usage ?? 'voice'), phone.number)),
     chats.map(chat => channel(label('chatService', chat.service), chat.address, chat.service !== 'radio')),
@@ -61,6 +80,10 @@ function channelsCell({ contact, phones }) {
   ];
 }
 
+/**
+ * @param {string} member
+ * @param {Contact} contact
+ */
 function verifiedCell(member, { last_verified: verifiedAt }) {
   const age = verifiedAt ? now() - Date.parse(verifiedAt) : Infinity;
   const text = age === Infinity ? t('roster.neverVerified') : age < DAY_MS ? t('roster.verifiedToday')
@@ -72,9 +95,13 @@ function verifiedCell(member, { last_verified: verifiedAt }) {
   ];
 }
 
-/** Renders the label of a restricted alert or contact. */
-const restriction = record => record.tlp && isRestricted(record) && [tlpBadge(record.tlp), ' '];
+/**
+ * Renders the label of a restricted alert or contact.
+ * @param {Partial<Pick<Alert, 'tlp' | 'audience'>>} record
+ */
+const restriction = ({ tlp, audience }) => tlp && isRestricted({ tlp, audience }) && [tlpBadge(tlp), ' '];
 
+/** @param {string} member */
 function row(member) {
   const duty = onDuty(member);
   const { contact } = duty;
@@ -84,9 +111,9 @@ function row(member) {
     h('th', { scope: 'row' }, h('b', member), h('span', nameOf(member) !== member && nameOf(member), h('small', team))),
     contact ? [
       h('td', { class: 'local-time' }, localTimeCell(contact)),
-      h('td', restriction(duty), shiftCell(duty)),
+      h('td', restriction(duty), shiftCell(contact, duty)),
       h('td', { class: 'phone' }, phoneCell(member, duty)),
-      h('td', { class: 'channels' }, channelsCell(duty)),
+      h('td', { class: 'channels' }, channelsCell(contact, duty)),
       h('td', (contact.languages ?? []).map(languageName).join(', ')),
       h('td', { class: 'verified' }, verifiedCell(member, contact)),
     ] : h('td', { colspan: COLUMNS.length - 1 }, t('roster.noPhone')),
@@ -95,13 +122,16 @@ function row(member) {
       codes.length > LISTED_ALERTS_MAX && t('sheet.moreAlerts', { count: codes.length - LISTED_ALERTS_MAX }))));
 }
 
-/** Renders the callout for an unreachable member: whom to call, and which alerts to report. */
+/**
+ * Renders the callout for an unreachable member: whom to call, and which alerts to report.
+ * @param {string} code
+ */
 function callout(code) {
   const { contact, people, number, tlp } = onDuty(code);
   const alerts = undeliveredTo(code).sort(bySeverityAndAge);
   const [member, name] = [nameOf(code), people[0]?.name ?? contact?.name];
   const advice = !number ? t('roster.noPhone')
-    : contact.languages?.includes('en') ? t('roster.askForInEnglish', { name }) : t('roster.askFor', { name });
+    : contact?.languages?.includes('en') ? t('roster.askForInEnglish', { name }) : t('roster.askFor', { name });
   return h('section', { class: 'callnow hatch-edge', 'data-label': tlp },
     h('div', h('h2', number ? t('roster.call', { member }) : t('roster.contact', { member })),
       h('p', unreachableLabel(code)), h('p', advice)),
@@ -120,12 +150,17 @@ function sheetHeader() {
     h('p', { class: 'copy-number' }, t('sheet.copyNumber')));
 }
 
+/**
+ * @param {HTMLElement} main
+ * @returns {View}
+ */
 export function openRoster(main) {
   let query = '';
   let selected = 0;
   const page = h('div', { class: 'roster', 'data-label': 'green' });
   setChildren(main, page);
 
+  /** @param {string} member */
   const matches = member =>
     `${member} ${fullNameOf(member)} ${JSON.stringify(onDuty(member))}`.toLowerCase().includes(query);
 
@@ -143,9 +178,10 @@ export function openRoster(main) {
         h('span', rich('roster.shortcuts', { move: [kbd('j'), kbd('k')], copy: kbd('c') }))));
   }
 
-  const rows = () => [...page.querySelectorAll('tbody tr[data-member]')];
+  const rows = () => [...page.querySelectorAll('tr')].filter(item => item.dataset.member);
+  /** @param {number} offset */
   function move(offset) {
-    const hasFocus = document.activeElement.matches('tr');
+    const hasFocus = document.activeElement?.matches('tr');
     selected = Math.max(0, Math.min(rows().length - 1, selected + (hasFocus ? offset : 0)));
     rows()[selected]?.focus();
   }
@@ -155,7 +191,7 @@ export function openRoster(main) {
     title: t('roster.title'),
     tab: '#/roster',
     search: value => { query = value.trim().toLowerCase(); selected = 0; render(); },
-    keys: { j: () => move(1), k: () => move(-1), c: () => copyNumber(onDuty(rows()[selected]?.dataset.member).number) },
+    keys: { j: () => move(1), k: () => move(-1), c: () => copyNumber(onDuty(rows()[selected]?.dataset.member ?? '').number) },
     update: render,
     tick: render,
   };

@@ -15,9 +15,13 @@ export function takeLoginCode() {
 }
 
 /** Returns the token that this tab used before it was reloaded, or null. */
-export const savedToken = () => loadItem(TOKEN_KEY);
+export const savedToken = () => /** @type {string | null} */ (loadItem(TOKEN_KEY));
 
-/** Signs in, or throws an error with a message for the user. `onExpired` runs if the token is rejected later. */
+/**
+ * Signs in, or throws an error with a message for the user. `onExpired` runs if the token is rejected later.
+ * @param {string} token
+ * @param {() => void} onExpired
+ */
 export async function signIn(token, onExpired) {
   authorize(token);
   try {
@@ -26,16 +30,20 @@ export async function signIn(token, onExpired) {
     saveItem(TOKEN_KEY, token);
   } catch (error) {
     authorize(null);
-    if (error.status !== 401) throw error;
+    if (!(error instanceof ApiError && error.status === 401)) throw error;
     removeItem(TOKEN_KEY);
     throw new Error(t('login.invalidToken'), { cause: error });
   }
 }
 
+/**
+ * @param {string} code
+ * @param {() => void} onExpired
+ */
 export async function signInWithCode(code, onExpired) {
   let token;
   try {
-    ({ data: { token } } = await request('POST', '/login', { body: { code }, root: '' }));
+    ({ data: { token } } = await request('POST', '/login', { body: { code } }));
   } catch (error) {
     if (!(error instanceof ApiError)) throw error;
     throw new Error(t('login.invalidLink'), { cause: error });

@@ -1,5 +1,6 @@
 // Client-side state, the queries that views run on it, and change notification. Only live-updates.js modifies it.
 
+import { required } from './dom.js';
 import { ROLES, SEVERITIES, strictestTlp } from './enums.js';
 import { t } from './i18n.js';
 import { formatTime, now } from './time.js';
@@ -11,29 +12,42 @@ const PHONE_CALL_ORDER = ['emergency', 'voice', 'mobile', 'satellite'];
 export const ESCALATION_MS = 10 * 60000;
 
 const state = {
-  me: null,
+  me: /** @type {Api<'Me'> | null} */ (null),
   /** The time at which the node stopped responding, or null. */
-  offlineSince: null,
+  offlineSince: /** @type {number | null} */ (null),
   /** The reason why the event stream is failing, or null. */
-  streamError: null,
-  status: null,
-  charter: null,
+  streamError: /** @type {string | null} */ (null),
+  // These two are loaded at sign-in, before any view opens.
+  status: /** @type {Api<'Status'>} */ ({}),
+  charter: /** @type {Api<'CharterStatus'>} */ ({}),
   /** Active alerts by ID. */
-  alerts: new Map(),
+  alerts: /** @type {Map<string, Alert>} */ (new Map()),
   isLoaded: false,
-  contacts: new Map(),
+  contacts: /** @type {Map<string, Contact>} */ (new Map()),
   /** Assignments at this site, by alert ID. */
-  claims: new Map(),
+  claims: /** @type {Map<string, Api<'ClaimedAlert'>>} */ (new Map()),
 };
 export default state;
 
+/** Returns the holder of the token. Throws if nobody is signed in. */
+export const currentUser = () => required(state.me);
+
+/** @param {string} role */
 export const hasRole = role => state.me !== null && ROLES.indexOf(state.me.role) >= ROLES.indexOf(role);
 
-/** Returns whether the token may write to `audience`: a list of members, or null for the whole federation. */
-export const mayAddress = audience => !state.me.may_address
-  || Boolean(audience?.every(member => member === state.me.member || state.me.may_address.includes(member)));
+/**
+ * Returns whether the token may write to `audience`: a list of members, or null for the whole federation.
+ * @param {string[] | null | undefined} audience
+ */
+export function mayAddress(audience) {
+  const { member: own, may_address: allowed } = currentUser();
+  return !allowed || Boolean(audience?.every(member => member === own || allowed.includes(member)));
+}
 
-/** Returns a message that explains why writing (to `alert`, if given) is not possible now, or null if it is. */
+/**
+ * Returns a message that explains why writing (to `alert`, if given) is not possible now, or null if it is.
+ * @param {Api<'AlertView'>} [alert]
+ */
 export function readOnlyReason(alert) {
   const { store, name: node } = state.status;
   if (state.offlineSince) return t('error.offline', { node });
@@ -44,10 +58,11 @@ export function readOnlyReason(alert) {
     : t('error.readOnlyNode', { node });
 }
 
-export const ownMember = () => state.me.member;
+export const ownMember = () => currentUser().member;
 
 /** Returns all member codes: our own first, then the others alphabetically, with observers last. */
 export function members() {
+  /** @param {Api<'MemberInfo'>} item */
   const rank = item => (item.code === ownMember() ? 0 : item.role === 'observer' ? 2 : 1);
   return [...state.charter.members].sort((a, b) => rank(a) - rank(b) || a.code.localeCompare(b.code))
     .map(item => item.code);
@@ -55,32 +70,60 @@ export function members() {
 
 export const otherMembers = () => members().filter(member => member !== ownMember());
 
+/** @param {string} member */
 const charterEntry = member => state.charter.members.find(item => item.code === member);
+/** @param {string} member */
 export const isObserver = member => charterEntry(member)?.role === 'observer';
-/** Returns the name from the charter, such as `Ukraine, CERT-UA`. */
+/**
+ * Returns the name from the charter, such as `Ukraine, CERT-UA`.
+ * @param {string} member
+ */
 export const fullNameOf = member => charterEntry(member)?.name || member;
-/** Returns the first part of the name, such as `Ukraine`. */
+/**
+ * Returns the first part of the name, such as `Ukraine`.
+ * @param {string} member
+ */
 export const nameOf = member => fullNameOf(member).split(', ')[0];
 
-/** Returns a member's entry in `/status`. A member that the node has not seen yet counts as unreachable. */
+/**
+ * Returns a member's entry in `/status`. A member that the node has not seen yet counts as unreachable.
+ * @param {string} member
+ * @returns {Connection}
+ */
 export const connectionOf = member => state.status.members.find(item => item.member === member)
-  ?? { member, reachability: 'unreachable', since: null, heard_at: null, behind: { entries: 0 }, nodes: [] };
+  ?? { reachability: 'unreachable', since: null, behind: { entries: 0 }, nodes: [] };
+/** @param {string} member */
 export const isUnreachable = member => connectionOf(member).reachability === 'unreachable';
 
-/** Returns a label such as `Unreachable since 14:02`. */
+/**
+ * Returns a label such as `Unreachable since 14:02`.
+ * @param {string} member
+ */
 export function unreachableLabel(member) {
   const { since } = connectionOf(member);
   return since ? t('member.unreachableSince', { time: formatTime(since) }) : t('member.neverSeen');
 }
 
-/** Adds the collections that the API omits when they are empty. */
+/**
+ * Adds the collections that the API omits when they are empty.
+ * @param {ReceivedAlert} alert
+ * @returns {Alert}
+ */
 export const withDefaults = alert => ({ responses: {}, conflicts: {}, members: {}, timeline: [], ...alert });
 
-/** Converts a response from `/alerts/{id}/reach` to delivery marks by member. */
+/**
+ * Converts a response from `/alerts/{id}/reach` to delivery marks by member.
+ * @param {Api<'Reach'>} reach
+ * @returns {Marks}
+ */
 export const marksOf = reach => Object.fromEntries(reach.members
   .map(({ member, holds, reads }) => [member, { mark: holds && reads ? 'received' : 'missing' }]));
 
-/** Returns a member's delivery mark and assessment for an alert. */
+/**
+ * Returns a member's delivery mark and assessment for an alert.
+ * @param {Alert} alert
+ * @param {string} member
+ */
 export function progressOf({ owner, audience, members: marks, responses }, member) {
   if (audience && !audience.includes(member)) return { mark: 'outside', assessment: null };
   const response = responses[member];
@@ -91,18 +134,33 @@ export function progressOf({ owner, audience, members: marks, responses }, membe
   return { mark, assessment: response?.assessment ?? null };
 }
 
-/** Returns true for another member's alert that we have not acknowledged, or whose severity was raised since. */
+/**
+ * Returns true for another member's alert that we have not acknowledged, or whose severity was raised since.
+ * @param {Alert} alert
+ */
 export function isUnacknowledged({ owner, responses }) {
   const response = responses[ownMember()];
   return owner !== ownMember() && (!response?.acknowledged || Boolean(response.outdated));
 }
 
-/** Compares alerts in board order: real before exercise, then highest severity, then newest. */
-export const bySeverityAndAge = (a, b) => Boolean(a.exercise) - Boolean(b.exercise) || bySeverity(a, b)
+/**
+ * Compares alerts in board order: real before exercise, then highest severity, then newest.
+ * @param {Alert} a
+ * @param {Alert} b
+ */
+export const bySeverityAndAge = (a, b) => Number(Boolean(a.exercise)) - Number(Boolean(b.exercise)) || bySeverity(a, b)
   || newestFirst(a, b);
+/**
+ * @param {Alert} a
+ * @param {Alert} b
+ */
 const bySeverity = (a, b) => SEVERITIES.indexOf(a.severity) - SEVERITIES.indexOf(b.severity);
 // Compare the timestamps as strings. Parsing them is too slow for a board of ten thousand alerts.
-const newestFirst = (a, b) => (a.issued_at < b.issued_at) - (a.issued_at > b.issued_at);
+/**
+ * @param {Alert} a
+ * @param {Alert} b
+ */
+const newestFirst = (a, b) => Number(a.issued_at < b.issued_at) - Number(a.issued_at > b.issued_at);
 
 const realAlerts = () => [...state.alerts.values()].filter(alert => !alert.exercise);
 
@@ -119,52 +177,67 @@ export const unacknowledgedFlashAlerts = () => realAlerts()
 export const overdueAlerts = () => unacknowledgedFlashAlerts().filter(alert => alert.severity === 'extreme'
   && now() - Date.parse(alert.raised_at ?? receivedAt(alert)) >= ESCALATION_MS);
 
-/** Returns the time at which this node received an alert, or the issue time if that is not known yet. */
+/**
+ * Returns the time at which this node received an alert, or the issue time if that is not known yet.
+ * @param {Alert} alert
+ */
 export const receivedAt = alert => alert.received_at ?? alert.issued_at;
 
-/** Returns the active alerts that a member has not received. If it is unreachable, they must be reported by phone. */
+/**
+ * Returns the active alerts that a member has not received. If it is unreachable, they must be reported by phone.
+ * @param {string} member
+ */
 export const undeliveredTo = member => realAlerts().filter(alert => progressOf(alert, member).mark === 'missing');
 
 /**
  * Returns a member's current duty contact, the people on shift, its phone numbers in calling order, and the strictest
  * TLP label of these.
+ * @param {string} member
  */
 export function onDuty(member) {
   const at = now();
   // A missing bound parses as NaN, and every comparison with NaN is false.
-  const isValid = ({ valid_from: from, valid_until: until }) => !(Date.parse(from) > at || Date.parse(until) <= at);
+  /** @param {Contact} contact */
+  const isValid = ({ valid_from: from, valid_until: until }) => !(Date.parse(from ?? '') > at || Date.parse(until ?? '') <= at);
+  /** @param {Contact | undefined} item */
   const currentShifts = item => (item?.shifts ?? [])
     .filter(shift => Date.parse(shift.from) <= at && at < Date.parse(shift.to));
+  /** @param {Contact} item */
   const rank = item => (currentShifts(item).length ? 0 : 10)
-    + (ROLE_CALL_ORDER.indexOf(item.role) + 1 || ROLE_CALL_ORDER.length + 1);
-  const [contact] = [...state.contacts.values()]
-    .filter(item => item.owner === member && item.phones?.length && isValid(item)).sort((a, b) => rank(a) - rank(b));
+    + (ROLE_CALL_ORDER.indexOf(item.role ?? '') + 1 || ROLE_CALL_ORDER.length + 1);
+  const contact = [...state.contacts.values()]
+    .filter(item => item.owner === member && item.phones?.length && isValid(item)).sort((a, b) => rank(a) - rank(b)).at(0);
   const people = currentShifts(contact)
-    .sort((a, b) => (a.duty === 'backup') - (b.duty === 'backup'))
+    .sort((a, b) => Number(a.duty === 'backup') - Number(b.duty === 'backup'))
     .map(({ person, to }) => {
-      const { name, tlp, phones: [phone] = [] } = state.contacts.get(person) ?? { name: person };
-      return { name, tlp, to, number: phone?.number ?? null };
+      const entry = state.contacts.get(person);
+      return { name: entry?.name ?? person, tlp: entry?.tlp, to, number: entry?.phones?.at(0)?.number ?? null };
     });
+  /** @param {Api<'Phone'>} phone */
   const phoneRank = phone => PHONE_CALL_ORDER.indexOf(phone.usage ?? 'voice') + 1 || PHONE_CALL_ORDER.length + 1;
   const phones = [...(contact?.phones ?? [])].sort((a, b) => phoneRank(a) - phoneRank(b));
   const tlp = strictestTlp([contact, ...people].map(item => item?.tlp));
-  return { contact, people, phones, tlp, number: people[0]?.number ?? phones[0]?.number ?? null };
+  return { contact, people, phones, tlp, number: people[0]?.number ?? phones.at(0)?.number ?? null };
 }
 
 // Changes are batched. After a render, the next one is delayed by as long as that render took, so that a burst of a
 // thousand alerts does not cause a thousand renders.
+/** @type {Set<(changes: Changes) => void>} */
 const listeners = new Set();
+/** @type {Changes | null} */
 let pendingChanges = null;
 let nextFlushAt = 0;
 
 /**
- * Registers a listener for batches of changes. A batch has three sets of alert IDs: `alerts` (changed), `arrived` (new)
- * and `urgent` (not new, but in need of an alarm). It may have the flags `isReloaded`, `isStatus`, `isReach`,
- * `isCharter` and `isContacts`.
+ * Registers a listener for batches of changes.
+ * @param {(changes: Changes) => void} listener
  */
 export const subscribe = listener => listeners.add(listener);
 
-/** Calls `record` with the pending batch of changes, and schedules its delivery to the listeners. */
+/**
+ * Calls `record` with the pending batch of changes, and schedules its delivery to the listeners.
+ * @param {(changes: Changes) => void} record
+ */
 export function emit(record) {
   if (!pendingChanges) {
     pendingChanges = { alerts: new Set(), arrived: new Set(), urgent: new Set() };
@@ -174,10 +247,10 @@ export function emit(record) {
 }
 
 function flush() {
-  const changes = pendingChanges;
+  const changes = required(pendingChanges);
   pendingChanges = null;
   const startedAt = performance.now();
-  if (state.me) listeners.forEach(listener => listener(changes));
+  if (state.me) for (const listener of listeners) listener(changes);
   const endedAt = performance.now();
   nextFlushAt = 2 * endedAt - startedAt;
 }

@@ -2,16 +2,21 @@
 
 import state, { connectionOf, fullNameOf, isUnreachable, onDuty, otherMembers, overdueAlerts, ownMember, receivedAt,
   unacknowledgedFlashAlerts, undeliveredTo } from './state.js';
-import { h, patch, separated } from './dom.js';
+import { h, patch, required, separated } from './dom.js';
 import { formatList, label, rich, t } from './i18n.js';
 import { formatAgo, formatSeconds, formatTime } from './time.js';
 
 /** Maximum number of unreachable members that get an item each. More are combined into one item. */
 const SEPARATE_ITEMS_MAX = 3;
 
-const bar = document.getElementById('status-bar');
+const bar = required(document.getElementById('status-bar'));
 bar.setAttribute('aria-label', t('statusBar.label'));
 
+/**
+ * @param {string} kind
+ * @param {string} href
+ * @param {...Child} messages
+ */
 const item = (kind, href, ...messages) => h('a', { class: kind, href }, separated(' · ', ...messages));
 
 function unacknowledged() {
@@ -33,12 +38,18 @@ const drills = () => state.status.cuts.map(({ members, until, reason }) => item(
   ? rich('statusBar.drill', { members: formatList(members), time: formatTime(until), reason })
   : rich('statusBar.drillAll', { time: formatTime(until), reason })));
 
+/** @param {Api<'Status'>} status */
 const streamFailure = ({ name }) => state.streamError
   && item('bad', '#/board', rich('statusBar.noUpdates', { node: name, reason: state.streamError }));
 
+/** @param {Api<'Status'>} status */
 const readOnly = ({ store }) => store.state !== 'ok' && item('bad', '#/mesh',
   store.reason ? rich('statusBar.readOnlyWithReason', { reason: store.reason }) : rich('statusBar.readOnly'));
 
+/**
+ * @param {string[]} others
+ * @param {string[]} unreachable
+ */
 function outages(others, unreachable) {
   if (unreachable.length && unreachable.length === others.length) {
     const [node, { since }] = [state.status.name, connectionOf(unreachable[0])];
@@ -60,6 +71,7 @@ function outages(others, unreachable) {
   });
 }
 
+/** @param {string[]} others */
 const backlogs = others => others.map(member => {
   const { entries: count, eta_seconds: eta } = connectionOf(member).behind;
   return count > 0 && !isUnreachable(member) && item('late', '#/mesh', eta

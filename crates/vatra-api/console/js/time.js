@@ -13,28 +13,38 @@ let offsetMs = 0;
 /** Returns the node's current time, in milliseconds since the Unix epoch. */
 export const now = () => Date.now() + offsetMs;
 
+/** @param {number} time */
 export function setClock(time) {
   if (Math.abs(time - now()) > TOLERANCE_MS) offsetMs = time - Date.now();
 }
 
+/** @param {number} number */
 export const pad = number => String(number).padStart(2, '0');
 
-/** Formats a time as `14:02`. Adds the weekday if it is not today, or the date if it is six or more days away. */
+/**
+ * Formats a time as `14:02`. Adds the weekday if it is not today, or the date if it is six or more days away.
+ * @param {string | number | Date | null | undefined} timestamp
+ */
 export function formatTime(timestamp) {
   if (!timestamp) return '–';
   const at = new Date(timestamp);
   const time = `${pad(at.getUTCHours())}:${pad(at.getUTCMinutes())}`;
   if (at.toISOString().slice(0, 10) === new Date(now()).toISOString().slice(0, 10)) return time;
-  const style = Math.abs(now() - at) < 6 * DAY_MS ? { weekday: 'short' } : { day: 'numeric', month: 'short' };
+  /** @type {Intl.DateTimeFormatOptions} */
+  const style = Math.abs(now() - at.getTime()) < 6 * DAY_MS ? { weekday: 'short' } : { day: 'numeric', month: 'short' };
   return t('time.dayAndTime', { day: at.toLocaleDateString(LOCALE, { ...style, timeZone: 'UTC' }), time });
 }
 
+/** @param {number} milliseconds */
 function splitDuration(milliseconds) {
   const total = Math.floor(Math.max(0, milliseconds) / 60000);
   return { days: Math.floor(total / 1440), hours: Math.floor(total / 60) % 24, minutes: total % 60 };
 }
 
-/** Formats a duration compactly: `16 min`, `4 h 25`, `3 d`. */
+/**
+ * Formats a duration compactly: `16 min`, `4 h 25`, `3 d`.
+ * @param {number} milliseconds
+ */
 export function formatDuration(milliseconds) {
   const { days, hours, minutes } = splitDuration(milliseconds);
   if (days) return t('duration.days', { days });
@@ -42,7 +52,10 @@ export function formatDuration(milliseconds) {
   return minutes ? t('duration.minutes', { minutes }) : t('time.now');
 }
 
-/** Formats a past time relative to now: `just now`, `16 min ago`. */
+/**
+ * Formats a past time relative to now: `just now`, `16 min ago`.
+ * @param {string} timestamp
+ */
 export function formatAgo(timestamp) {
   const { days, hours, minutes } = splitDuration(now() - Date.parse(timestamp));
   if (days) return t('time.daysAgo', { count: days });
@@ -50,11 +63,17 @@ export function formatAgo(timestamp) {
   return minutes ? t('time.minutesAgo', { minutes }) : t('time.justNow');
 }
 
-/** Formats a short duration in seconds or rounded minutes. */
+/**
+ * Formats a short duration in seconds or rounded minutes.
+ * @param {number} seconds
+ */
 export const formatSeconds = seconds => (seconds < 90 ? t('duration.seconds', { seconds })
   : t('duration.minutes', { minutes: Math.round(seconds / 60) }));
 
-/** Returns the current time in a time zone as `{ time: '16:47', offset: 'UTC+2', isNight }`, or null without a valid zone. */
+/**
+ * Returns the current time in a time zone as `{ time: '16:47', offset: 'UTC+2', isNight }`, or null without a valid zone.
+ * @param {string | null | undefined} zone
+ */
 export function localTime(zone) {
   // Without a zone, `Intl` would use the browser's.
   if (!zone) return null;
@@ -62,7 +81,8 @@ export function localTime(zone) {
     // The locale is fixed because the parts are parsed below.
     const parts = new Intl.DateTimeFormat('en-GB',
       { timeZone: zone, hour: '2-digit', minute: '2-digit', timeZoneName: 'shortOffset' }).formatToParts(now());
-    const part = type => parts.find(item => item.type === type).value;
+    /** @param {string} type */
+    const part = type => parts.find(item => item.type === type)?.value ?? '';
     const hour = Number(part('hour'));
     return { time: `${part('hour')}:${part('minute')}`, offset: part('timeZoneName').replace('GMT', 'UTC'),
       isNight: hour < 7 || hour >= 22 };

@@ -1,16 +1,25 @@
 // Toasts and screen reader announcements (ARIA live regions).
 
+import { required } from './dom.js';
+
 const TOAST_MS = 6000;
 
-const element = document.getElementById('toast');
-let timer;
+const element = required(document.getElementById('toast'));
+let timer = 0;
 
-/** Announces `text` to screen readers. An urgent announcement interrupts the current speech. */
+/**
+ * Announces `text` to screen readers. An urgent announcement interrupts the current speech.
+ * @param {string} text
+ * @param {boolean} [isUrgent]
+ */
 export function announce(text, isUrgent = false) {
-  document.getElementById(isUrgent ? 'urgent' : 'polite').textContent = text;
+  required(document.getElementById(isUrgent ? 'urgent' : 'polite')).textContent = text;
 }
 
-/** Shows `text` for a few seconds and announces it. */
+/**
+ * Shows `text` for a few seconds and announces it.
+ * @param {string} text
+ */
 export function toast(text) {
   element.textContent = text;
   element.hidden = false;

@@ -1,6 +1,6 @@
 // Virtual scrolling for a table of thousands of rows. Only the rows near the viewport exist in the DOM.
 
-import { reorder, h } from './dom.js';
+import { h, reorder, required } from './dom.js';
 
 /** Number of rows rendered above and below the viewport. */
 const OVERSCAN = 30;
@@ -9,7 +9,8 @@ const PRINT_OVERSCAN = 500;
 
 /**
  * Creates a virtual table. `scroll` is the scroll container, and `head` contains the elements before the table body.
- * Each row is `{ id, height, build() }`, with the height in rem.
+ * @param {HTMLElement} scroll
+ * @param {...HTMLElement} head
  */
 export function virtualTable(scroll, ...head) {
   const above = h('td');
@@ -17,13 +18,16 @@ export function virtualTable(scroll, ...head) {
   const body = h('tbody');
   const table = h('table', head, h('tbody', { 'aria-hidden': 'true' }, h('tr', above)), body,
     h('tbody', { 'aria-hidden': 'true' }, h('tr', below)));
+  /** @type {Map<string, HTMLElement>} */
   const rendered = new Map();
+  /** @type {TableRow[]} */
   let rows = [];
   /** The offset of each row in rem, followed by the total height. */
   let tops = [0];
 
   const rem = () => parseFloat(getComputedStyle(document.documentElement).fontSize);
 
+  /** @param {number} top */
   function rowAt(top) {
     let [low, high] = [0, rows.length];
     while (low < high) {
@@ -42,10 +46,10 @@ export function virtualTable(scroll, ...head) {
     for (const id of rendered.keys()) if (!ids.has(id)) rendered.delete(id);
     reorder(body, near.map(row => {
       if (!rendered.has(row.id)) rendered.set(row.id, row.build());
-      return rendered.get(row.id);
+      return required(rendered.get(row.id));
     }));
     above.style.height = `${tops[first]}rem`;
-    below.style.height = `${tops.at(-1) - tops[last]}rem`;
+    below.style.height = `${tops[rows.length] - tops[last]}rem`;
   }
 
   const beforePrint = () => render(PRINT_OVERSCAN);
@@ -59,7 +63,10 @@ export function virtualTable(scroll, ...head) {
     /** The rendered row elements by ID. */
     rendered,
     rows: () => rows,
-    /** Replaces the rows. The first visible row keeps its position, unless the table is scrolled to the top. */
+    /**
+     * Replaces the rows. The first visible row keeps its position, unless the table is scrolled to the top.
+     * @param {TableRow[]} next
+     */
     setRows(next) {
       const size = rem();
       const first = rowAt(scroll.scrollTop / size);
@@ -69,11 +76,15 @@ export function virtualTable(scroll, ...head) {
       const offset = scroll.scrollTop - tops[Math.max(0, anchor)] * size;
       rows = next;
       tops = [0];
-      for (const row of rows) tops.push(tops.at(-1) + row.height);
+      for (const row of rows) tops.push(tops[tops.length - 1] + row.height);
       render();
       if (newIndex !== undefined) { scroll.scrollTop = tops[newIndex] * size + offset; render(); }
     },
-    /** Scrolls a row into view and returns its element. `headerHeight` is the height of the sticky header in rem. */
+    /**
+     * Scrolls a row into view and returns its element. `headerHeight` is the height of the sticky header in rem.
+     * @param {string} id
+     * @param {number} headerHeight
+     */
     reveal(id, headerHeight) {
       const index = rows.findIndex(row => row.id === id);
       if (index < 0) return null;

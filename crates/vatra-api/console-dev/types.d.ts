@@ -1,0 +1,193 @@
+// Global types for the JSDoc comments in ../console/js. Everything that the node sends or accepts is derived from
+// openapi.d.ts, which `make console-check` generates from ../openapi.json.
+
+import type { components, paths } from './openapi.js';
+
+type Json<T> = T extends { content: { [type: string]: infer Body } } ? Body : never;
+type Success<Responses> = Responses[keyof Responses & (200 | 201)];
+
+/** The API's paths without their common prefix. */
+type Routes = { [Path in keyof paths as Path extends `/api/v1${infer Rest}` ? Rest : Path]: paths[Path] };
+
+type Operation<M extends Method, P extends keyof Routes> = Routes[P][Lowercase<M>];
+
+/** `{ name: value }`, where the property is optional if `value` may be undefined. */
+type Option<Name extends string, Value> = undefined extends Value ? { [_ in Name]?: Value } : { [_ in Name]: Value };
+
+type Handlers<Target> = {
+  [Type in keyof HTMLElementEventMap as `on${Type}`]?: (event: HTMLElementEventMap[Type] & { target: Target }) => void;
+};
+
+declare global {
+  // The HTTP API
+
+  /** A schema of the OpenAPI document. */
+  type Api<Name extends keyof components['schemas']> = components['schemas'][Name];
+
+  type Method = 'GET' | 'POST' | 'PUT' | 'PATCH' | 'DELETE';
+
+  /** The paths that support a method. */
+  type PathOf<M extends Method> = {
+    [P in keyof Routes]: Operation<M, P> extends undefined ? never : P;
+  }[keyof Routes] &
+    keyof Routes;
+
+  type QueryOf<M extends Method, P extends keyof Routes> =
+    Operation<M, P> extends { parameters: { query?: infer Query } } ? Query : never;
+
+  type BodyOf<M extends Method, P extends keyof Routes> =
+    Operation<M, P> extends { requestBody?: infer Body } ? Json<Body> : never;
+
+  type DataOf<M extends Method, P extends keyof Routes> =
+    Operation<M, P> extends { responses: infer Responses } ? Json<Success<Responses>> : never;
+
+  /** The paths that return a paginated list. */
+  type ListPath = {
+    [P in PathOf<'GET'>]: DataOf<'GET', P> extends { items: unknown[]; next: string | null } ? P : never;
+  }[PathOf<'GET'>];
+
+  type ItemOf<P extends ListPath> = DataOf<'GET', P> extends { items: (infer Item)[] } ? Item : never;
+
+  /** The arguments of an operation. `id` replaces `{id}` in the path. */
+  type RequestOptions<M extends Method, P extends keyof Routes> = Option<
+    'id',
+    P extends `${string}{id}${string}` ? string : undefined
+  > & {
+    query?: QueryOf<M, P>;
+    body?: BodyOf<M, P>;
+    headers?: { 'If-Match'?: string | null; 'Idempotency-Key'?: string };
+    timeoutMs?: number;
+  };
+
+  /** The options as a rest parameter, so that they are required only if the path has a placeholder. */
+  type RequestArguments<M extends Method, P extends keyof Routes> = P extends `${string}{id}${string}`
+    ? [options: RequestOptions<M, P>]
+    : [options?: RequestOptions<M, P>];
+
+  // Client-side state
+
+  type Tlp = Api<'Tlp'>;
+  type Contact = Api<'ContactView'>;
+  type Marks = Record<string, Pick<Api<'BoardAlert'>['members'][string], 'mark'>>;
+
+  /** An alert from the board, the event stream or `/alerts/{id}`. */
+  type ReceivedAlert = Api<'AlertView'> &
+    Partial<Pick<Api<'BoardAlert'>, 'expired' | 'received_at'>> &
+    Pick<Api<'AlertDetail'>, 'conflict_writers'> & { members?: Marks; raised_at?: string };
+
+  /** An alert whose omitted collections have been filled in. */
+  type Alert = ReceivedAlert & Required<Pick<ReceivedAlert, 'responses' | 'conflicts' | 'members'>>;
+
+  /** A member's entry in `/status`. */
+  type Connection = Pick<Api<'MemberStatus'>, 'reachability' | 'since' | 'reason' | 'nodes'> & {
+    behind: Pick<Api<'MemberStatus'>['behind'], 'entries' | 'eta_seconds'>;
+  };
+
+  /** A batch of changes to the state. */
+  interface Changes {
+    /** IDs of the alerts that changed. */
+    alerts: Set<string>;
+    /** IDs of new alerts. */
+    arrived: Set<string>;
+    /** IDs of alerts that are not new but need an alarm. */
+    urgent: Set<string>;
+    isReloaded?: boolean;
+    isStatus?: boolean;
+    isReach?: boolean;
+    isCharter?: boolean;
+    isContacts?: boolean;
+  }
+
+  /** Another member, or another node of our own member, in the mesh view. */
+  interface Peer extends Omit<Connection, 'nodes'> {
+    id: string;
+    label: string;
+    name: string;
+    /** The keys of the peer's nodes. */
+    keys: string[];
+    /** Round-trip time of the fastest direct link, in milliseconds. */
+    rtt: number | null;
+    /** Measured or estimated round-trip time, in milliseconds. */
+    distance: number;
+    cost: string | null;
+    transports: Api<'LinkTransport'>[];
+    relays: Peer[];
+    /** Number of entries that the peer has not received. */
+    lacks: number | null;
+    isUp: boolean;
+    isCut: boolean;
+    isUnreachable: boolean;
+    isObserver: boolean;
+  }
+
+  type Duty = ReturnType<typeof import('../console/js/state.js').onDuty>;
+  type AlertText = ReturnType<typeof import('../console/js/language.js').textOf>;
+
+  // Forms
+
+  type Filled<Field extends keyof Api<'AlertDraft'>> = { [F in Field]-?: NonNullable<Api<'AlertDraft'>[F]> };
+  type Choice<Field extends keyof Api<'AlertDraft'>> = { [F in Field]-?: NonNullable<Api<'AlertDraft'>[F]> | null };
+
+  /** The values of the publish form. A choice that has not been made is null. */
+  type FormValues = Filled<'title' | 'kind' | 'sectors' | 'instruction' | 'body' | 'actions'> &
+    Filled<'countries' | 'vulnerabilities' | 'lang' | 'expires' | 'audience'> &
+    Choice<'severity' | 'tlp' | 'urgency' | 'certainty' | 'exercise'>;
+
+  interface Draft {
+    /** The alert that is being edited, if any. */
+    id: string | undefined;
+    etag: string | null;
+    base: FormValues;
+    values: FormValues;
+    /** The idempotency key and the body of the last attempt to publish. */
+    key: string;
+    sent: Api<'AlertDraft'> | null;
+  }
+
+  /** The fields of `Values` whose type is `Value`. */
+  type FieldOf<Values, Value> = { [F in keyof Values]: Values[F] extends Value ? F : never }[keyof Values] & string;
+
+  // Views and the DOM
+
+  interface View {
+    title: string;
+    tab: string;
+    /** Keyboard shortcuts. */
+    keys?: Record<string, () => void>;
+    /** The search query to restore. */
+    searchText?: string;
+    search?(text: string): void;
+    update?(changes: Changes): void;
+    /** Called every 30 s. */
+    tick?(): void;
+    focus?(): void;
+    close?(): void;
+  }
+
+  /** The handlers of the buttons in an alert's header. */
+  interface AlertActions {
+    respond(): void;
+    end(action: 'resolve' | 'cancel'): void;
+    readdress(): void;
+    keepActive(): void;
+    assign(): void;
+    unassign(): void;
+    toggleOriginal(): void;
+  }
+
+  /** A row of a virtual table. The height is in rem. */
+  interface TableRow {
+    id: string;
+    height: number;
+    build(): HTMLElement;
+  }
+
+  type Child = Node | string | number | false | null | undefined | Child[];
+  type Props<Target> = Handlers<Target> & Record<string, unknown>;
+  type MessageKey = keyof typeof import('../console/js/messages.js').MESSAGES;
+
+  /** Chromium implements this option of the Notifications standard, but TypeScript's DOM library omits it. */
+  interface NotificationOptions {
+    renotify?: boolean;
+  }
+}
