@@ -35,9 +35,10 @@ ENUM_GROUPS = {
 # Capitalised literals that are not translated: key names, HTTP headers and a browser API.
 UNTRANSLATED = {"Ctrl Enter", "Enter", "Esc", "Escape", "Content-Type", "Idempotency-Key", "If-Match", "Notification"}
 
-STRING = r"'(?:[^'\\\n]|\\.)*'"
-FORM = rf"\s*(\w+): ({STRING}),?\s*"
-ENTRY = re.compile(rf"\s*({STRING}): ({STRING}|\{{(?:{FORM})+\}}),")
+# The formatter uses double quotes for a string that contains an apostrophe.
+STRING = r"""(?:'(?:[^'\\\n]|\\.)*'|"(?:[^"\\\n]|\\.)*")"""
+FORM = rf"\s*(\w+):\s+({STRING}),?\s*"
+ENTRY = re.compile(rf"\s*({STRING}):\s+({STRING}|\{{(?:{FORM})+\}}),")
 
 
 def read_source(path):
@@ -120,7 +121,7 @@ def check_source(name, source, catalogue, used):
             if function == "t" and any("<b>" in text for text in catalogue[key].values()):
                 yield f"{location(call)}: {key} contains markup; use rich()"
     for literal in re.finditer(STRING, source):
-        if re.match(r"'\s*[A-Z][a-z]", literal[0]) and literal[0][1:-1] not in UNTRANSLATED:
+        if re.match(r".\s*[A-Z][a-z]", literal[0]) and literal[0][1:-1] not in UNTRANSLATED:
             yield f"{location(literal)}: move {literal[0]} to messages.js"
 
 
