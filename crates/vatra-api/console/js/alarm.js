@@ -10,7 +10,7 @@ import { getPreference, setPreference } from './preferences.js';
 import { pad } from './time.js';
 
 const TONE_HZ = 880;
-const TONE_S = .35;
+const TONE_S = 0.35;
 
 /** @type {AudioContext | null} */
 let audio = null;
@@ -38,8 +38,8 @@ function playTone() {
   tone.frequency.value = TONE_HZ;
   // Fade in and out, or the speakers click.
   volume.gain.setValueAtTime(0, start);
-  volume.gain.linearRampToValueAtTime(.4, start + .02);
-  volume.gain.setValueAtTime(.4, start + TONE_S - .05);
+  volume.gain.linearRampToValueAtTime(0.4, start + 0.02);
+  volume.gain.setValueAtTime(0.4, start + TONE_S - 0.05);
   volume.gain.linearRampToValueAtTime(0, start + TONE_S);
   tone.connect(volume).connect(audio.destination);
   tone.start(start);
@@ -54,9 +54,17 @@ function notify(alert, isReminder) {
   if (!isOn('notify') || !canNotify()) return;
   const title = t('notification.alert', { member: nameOf(alert.owner), severity: label('severity', alert.severity) });
   // The tag deduplicates notifications across tabs.
-  const notification = new Notification(`${tlpText(alert.tlp)} ${title}`,
-    { body: externalTitle(alert), tag: alert.id, renotify: isReminder, requireInteraction: alert.class === 'flash' });
-  notification.onclick = () => { window.focus(); location.hash = `#/alert/${alert.id}`; notification.close(); };
+  const notification = new Notification(`${tlpText(alert.tlp)} ${title}`, {
+    body: externalTitle(alert),
+    tag: alert.id,
+    renotify: isReminder,
+    requireInteraction: alert.class === 'flash',
+  });
+  notification.onclick = () => {
+    window.focus();
+    location.hash = `#/alert/${alert.id}`;
+    notification.close();
+  };
 }
 
 /** Returns true if the browser's local time is within the quiet hours, which may span midnight. */
@@ -93,8 +101,11 @@ function reportDisconnect() {
     disconnectReportedAt = Date.now();
     playTone();
     if (isOn('notify') && canNotify()) {
-      new Notification(t('notification.offlineTitle', { node: state.status.name }),
-        { body: t('notification.offlineBody'), tag: 'loss', requireInteraction: true });
+      new Notification(t('notification.offlineTitle', { node: state.status.name }), {
+        body: t('notification.offlineBody'),
+        tag: 'loss',
+        requireInteraction: true,
+      });
     }
   }
   wasDisconnected = isDisconnected;
@@ -113,7 +124,12 @@ export function remind() {
  * @param {() => void} onChange
  */
 export function resumeAudioOnInput(onChange) {
-  const resume = async () => { if (alarmState() === 'suspended') { await resumeAudio(); onChange(); } };
+  const resume = async () => {
+    if (alarmState() === 'suspended') {
+      await resumeAudio();
+      onChange();
+    }
+  };
   for (const type of ['keydown', 'pointerdown']) document.addEventListener(type, resume, true);
 }
 
@@ -129,11 +145,15 @@ export function openAlarmSettings(onChange) {
    * @param {(box: HTMLInputElement) => Promise<void>} [onToggle]
    */
   const option = (name, text, onToggle) => {
-    const box = h('input', { type: 'checkbox', checked: isOn(name), onchange: async () => {
-      setPreference(name, box.checked ? 'on' : 'off');
-      await onToggle?.(box);
-      onChange();
-    } });
+    const box = h('input', {
+      type: 'checkbox',
+      checked: isOn(name),
+      onchange: async () => {
+        setPreference(name, box.checked ? 'on' : 'off');
+        await onToggle?.(box);
+        onChange();
+      },
+    });
     return h('label', { class: 'check' }, box, text);
   };
   /**
@@ -141,15 +161,25 @@ export function openAlarmSettings(onChange) {
    * @param {string} text
    * @param {string} fallback
    */
-  const timeInput = (name, text, fallback) => h('input', { type: 'time', 'aria-label': text,
-    value: getPreference(name) ?? fallback, onchange: event => setPreference(name, event.target.value) });
+  const timeInput = (name, text, fallback) =>
+    h('input', {
+      type: 'time',
+      'aria-label': text,
+      value: getPreference(name) ?? fallback,
+      onchange: event => setPreference(name, event.target.value),
+    });
   /** @param {HTMLInputElement} box */
-  const previewTone = async box => { if (box.checked) { await resumeAudio(); playTone(); } };
+  const previewTone = async box => {
+    if (box.checked) {
+      await resumeAudio();
+      playTone();
+    }
+  };
   /** @param {HTMLInputElement} box */
   const requestPermission = async box => {
     setChildren(problem);
     if (!box.checked || canNotify()) return;
-    if ('Notification' in window && await Notification.requestPermission() === 'granted') return;
+    if ('Notification' in window && (await Notification.requestPermission()) === 'granted') return;
     box.checked = false;
     setPreference('notify', 'off');
     setChildren(problem, t('alarms.blocked'));
@@ -159,10 +189,14 @@ export function openAlarmSettings(onChange) {
     option('tone', t('alarms.sound'), previewTone),
     option('notify', t('alarms.notifyFlash'), requestPermission),
     option('rest', t('alarms.notifyOther')),
-    h('p', { class: 'quiet-hours' }, rich('alarms.quietHours', {
-      start: timeInput('quiet-from', t('alarms.quietStart'), '22:00'),
-      end: timeInput('quiet-to', t('alarms.quietEnd'), '06:00'),
-    })),
+    h(
+      'p',
+      { class: 'quiet-hours' },
+      rich('alarms.quietHours', {
+        start: timeInput('quiet-from', t('alarms.quietStart'), '22:00'),
+        end: timeInput('quiet-to', t('alarms.quietEnd'), '06:00'),
+      }),
+    ),
     problem,
     h('p', { class: 'hint' }, t('alarms.hint')),
     h('form', { method: 'dialog' }, h('button', t('common.close'))),

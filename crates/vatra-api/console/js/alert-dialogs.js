@@ -55,40 +55,78 @@ export function openResponseDialog(alert, onClose) {
   const needsAck = alert.owner === ownMember() ? !previous?.acknowledged : isUnacknowledged(alert);
   const problem = errorLine();
   /** @param {Api<'Assessment'> | null} assessment */
-  const respond = assessment => submit(dialog, problem, async () => {
-    await sendResponse(alert.id, { ...(needsAck && acknowledgement()), ...(assessment && { assessment }) });
-    toast(assessment ? t('response.statusSet', { status: statusLabel(assessment), title })
-      : t('response.acknowledged', { title }));
-  });
+  const respond = assessment =>
+    submit(dialog, problem, async () => {
+      await sendResponse(alert.id, { ...(needsAck && acknowledgement()), ...(assessment && { assessment }) });
+      toast(
+        assessment
+          ? t('response.statusSet', { status: statusLabel(assessment), title })
+          : t('response.acknowledged', { title }),
+      );
+    });
   /**
    * @param {Api<'Assessment'>} assessment
    * @param {number} index
    */
   const choice = (assessment, index) => {
     const isPressed = String(previous?.assessment === assessment);
-    return h('button', { type: 'button', 'aria-pressed': isPressed, onclick: () => respond(assessment) },
-      kbd(index + 1), statusIcon(assessment), statusLabel(assessment));
+    return h(
+      'button',
+      { type: 'button', 'aria-pressed': isPressed, onclick: () => respond(assessment) },
+      kbd(index + 1),
+      statusIcon(assessment),
+      statusLabel(assessment),
+    );
   };
   const confirm = () => (needsAck ? respond(null) : dialog.close());
   const props = { class: alert.exercise ? 'prompt exercise' : 'prompt', 'aria-labelledby': 'response-title' };
-  const dialog = openDialog(props, [
-    h('p', { id: 'response-title' }, h('b', t('response.title', { member: nameOf(ownMember()) })), ' ', h('bdi', title)),
-    h('div', { class: 'choices' },
-      h('button', { type: 'button', class: 'primary', autofocus: true, onclick: confirm }, kbd('Enter'),
-        needsAck ? t('alert.acknowledge') : t('response.keep')),
-      ASSESSMENTS.map(choice)),
-    problem,
-    h('p', { class: 'hint' }, separated(' ',
-      previous?.acknowledged && t('response.previouslyAcknowledged',
-        { time: formatTime(previous.acknowledged.at), name: previous.acknowledged.by }),
-      previous?.outdated && t('response.outdated'),
-      rich('response.hint', { key: kbd('Esc') }))),
-  ], onClose);
+  const dialog = openDialog(
+    props,
+    [
+      h(
+        'p',
+        { id: 'response-title' },
+        h('b', t('response.title', { member: nameOf(ownMember()) })),
+        ' ',
+        h('bdi', title),
+      ),
+      h(
+        'div',
+        { class: 'choices' },
+        h(
+          'button',
+          { type: 'button', class: 'primary', autofocus: true, onclick: confirm },
+          kbd('Enter'),
+          needsAck ? t('alert.acknowledge') : t('response.keep'),
+        ),
+        ASSESSMENTS.map(choice),
+      ),
+      problem,
+      h(
+        'p',
+        { class: 'hint' },
+        separated(
+          ' ',
+          previous?.acknowledged &&
+            t('response.previouslyAcknowledged', {
+              time: formatTime(previous.acknowledged.at),
+              name: previous.acknowledged.by,
+            }),
+          previous?.outdated && t('response.outdated'),
+          rich('response.hint', { key: kbd('Esc') }),
+        ),
+      ),
+    ],
+    onClose,
+  );
   dialog.addEventListener('keydown', event => {
     // Otherwise the page would handle the digit as a navigation shortcut once the dialog has closed.
     event.stopPropagation();
     const assessment = ASSESSMENTS[Number(event.key) - 1];
-    if (assessment) { event.preventDefault(); respond(assessment); }
+    if (assessment) {
+      event.preventDefault();
+      respond(assessment);
+    }
   });
 }
 
@@ -100,9 +138,10 @@ export function openResponseDialog(alert, onClose) {
  */
 export function openEndDialog(alert, etag, action) {
   const { title } = alert;
-  const text = action === 'resolve'
-    ? { heading: t('end.resolveTitle'), button: t('end.resolveSubmit'), done: t('end.resolved', { title }) }
-    : { heading: t('end.withdrawTitle'), button: t('end.withdrawSubmit'), done: t('end.withdrawn', { title }) };
+  const text =
+    action === 'resolve'
+      ? { heading: t('end.resolveTitle'), button: t('end.resolveSubmit'), done: t('end.resolved', { title }) }
+      : { heading: t('end.withdrawTitle'), button: t('end.withdrawSubmit'), done: t('end.withdrawn', { title }) };
   const reason = h('input', { id: 'reason', maxlength: 256, autocomplete: 'off' });
   const problem = errorLine();
   const body = () => (reason.value.trim() ? { reason: reason.value.trim() } : {});
@@ -114,12 +153,22 @@ export function openEndDialog(alert, etag, action) {
       toast(text.done);
     });
   };
-  const dialog = openDialog({ class: 'prompt', 'aria-labelledby': 'end-title' },
-    h('form', { onsubmit: onSubmit },
+  const dialog = openDialog(
+    { class: 'prompt', 'aria-labelledby': 'end-title' },
+    h(
+      'form',
+      { onsubmit: onSubmit },
       h('p', { id: 'end-title' }, h('b', text.heading), ' ', h('bdi', title)),
-      h('p', { class: 'reason' }, h('label', { for: 'reason' }, t('common.reason')), reason,
+      h(
+        'p',
+        { class: 'reason' },
+        h('label', { for: 'reason' }, t('common.reason')),
+        reason,
         h('button', { class: 'primary' }, text.button),
-        h('button', { type: 'button', onclick: () => dialog.close() }, t('common.back'))),
+        h('button', { type: 'button', onclick: () => dialog.close() }, t('common.back')),
+      ),
       problem,
-      h('p', { class: 'hint' }, t('end.hint'))));
+      h('p', { class: 'hint' }, t('end.hint')),
+    ),
+  );
 }

@@ -20,13 +20,15 @@ const tag = (text, kind = '') => h('b', { class: `tag ${kind}` }, text);
 function warnings(alert) {
   const { outdated, answered } = alert.responses[ownMember()] ?? {};
   const isInactive = alert.status !== 'active' || alert.expired;
-  const newer = [...state.alerts.values()]
-    .find(other => other.supersedes?.includes(alert.id) && alert.writers.includes(other.owner));
+  const newer = [...state.alerts.values()].find(
+    other => other.supersedes?.includes(alert.id) && alert.writers.includes(other.owner),
+  );
   return [
     isInactive && tag(t('alert.inactive', { status: label('alertStatus', alert.expired ? 'expired' : alert.status) })),
-    alert.status === 'superseded' && (newer
-      ? h('a', { class: 'button', href: `#/alert/${newer.id}` }, t('alert.viewNewer'))
-      : tag(t('alert.newerUnavailable'))),
+    alert.status === 'superseded' &&
+      (newer
+        ? h('a', { class: 'button', href: `#/alert/${newer.id}` }, t('alert.viewNewer'))
+        : tag(t('alert.newerUnavailable'))),
     outdated && tag(t('alert.severityRaised', { severity: label('severity', answered?.severity) }), 'warn'),
     alert.end_reason && tag(t('alert.endedByRemoval', { member: alert.owner })),
     alert.owner_status === 'removed' && tag(t('alert.ownerRemoved', { member: alert.owner }), 'warn'),
@@ -44,16 +46,26 @@ function warnings(alert) {
 function summaryLine(alert, language) {
   const severity = label('severity', alert.severity);
   const assessment = [label('urgency', alert.urgency), label('certainty', alert.certainty)].filter(Boolean).join(' · ');
-  return h('p', { class: 'lead' },
-    h('span', { class: 'level' }, severityIcon(alert.severity),
-      alert.exercise ? t('alert.exerciseSeverity', { severity }) : severity),
+  return h(
+    'p',
+    { class: 'lead' },
+    h(
+      'span',
+      { class: 'level' },
+      severityIcon(alert.severity),
+      alert.exercise ? t('alert.exerciseSeverity', { severity }) : severity,
+    ),
     h('span', t('alert.origin', { kind: label('kind', alert.kind), member: nameOf(alert.owner) })),
     h('span', t('alert.issued', { time: formatTime(alert.issued_at), ago: formatAgo(alert.issued_at) })),
     alert.onset && h('span', t('alert.onset', { time: formatTime(alert.onset) })),
-    assessment && h('span',
-      alert.confidence ? t('alert.withConfidence', { assessment, percent: alert.confidence }) : assessment),
-    tlpBadge(alert.tlp), alert.audience && sealedBadge(alert.audience), language,
-    h('span', { class: 'grow' }), h('span', { class: 'reference' }, rich('alert.reference', { code: alert.code })));
+    assessment &&
+      h('span', alert.confidence ? t('alert.withConfidence', { assessment, percent: alert.confidence }) : assessment),
+    tlpBadge(alert.tlp),
+    alert.audience && sealedBadge(alert.audience),
+    language,
+    h('span', { class: 'grow' }),
+    h('span', { class: 'reference' }, rich('alert.reference', { code: alert.code })),
+  );
 }
 
 /**
@@ -67,8 +79,14 @@ function languageNote(alert, text, showsOriginal, onToggle) {
   if (showsOriginal) return h('button', { class: 'quiet', onclick: onToggle }, t('alert.showTranslation'));
   if (!alert.lang) return null;
   if (text.isForeign) return h('span', t('tag.language', { language: languageName(alert.lang) }));
-  return text.isTranslated && h('button', { class: 'quiet', onclick: onToggle },
-    t('alert.showOriginal', { member: alert.owner, language: languageName(alert.lang) }));
+  return (
+    text.isTranslated &&
+    h(
+      'button',
+      { class: 'quiet', onclick: onToggle },
+      t('alert.showOriginal', { member: alert.owner, language: languageName(alert.lang) }),
+    )
+  );
 }
 
 /**
@@ -82,11 +100,20 @@ function assignment(alert, canAssign, actions) {
   const isMine = claim?.by === currentUser().name;
   const time = formatTime(claim?.since);
   return [
-    claim && h('b', { class: 'tag' },
-      isMine ? t('alert.assignedToYou', { time }) : t('alert.assignedTo', { name: claim.by, time })),
-    canAssign && !isMine
-      && h('button', { title: t('alert.assignTooltip', { name: currentUser().name }), onclick: actions.assign },
-        claim ? t('alert.reassign') : t('alert.assign'), kbd('m')),
+    claim &&
+      h(
+        'b',
+        { class: 'tag' },
+        isMine ? t('alert.assignedToYou', { time }) : t('alert.assignedTo', { name: claim.by, time }),
+      ),
+    canAssign &&
+      !isMine &&
+      h(
+        'button',
+        { title: t('alert.assignTooltip', { name: currentUser().name }), onclick: actions.assign },
+        claim ? t('alert.reassign') : t('alert.assign'),
+        kbd('m'),
+      ),
     canAssign && isMine && h('button', { onclick: actions.unassign }, t('alert.unassign')),
   ];
 }
@@ -100,21 +127,34 @@ export function alertHeader(alert, { text, showsOriginal, canWrite, actions, for
   const needsAck = isUnacknowledged(alert);
   const isActive = alert.status === 'active' && !alert.expired;
   const canEnd = canWrite && isActive;
-  return h('header',
+  return h(
+    'header',
     alert.exercise && h('p', { class: 'exercise-band' }, rich('alert.exerciseBanner', { name: alert.exercise.name })),
     summaryLine(alert, languageNote(alert, text, showsOriginal, actions.toggleOriginal)),
     h('h1', { lang: text.lang }, h('bdi', text.title)),
-    h('p', { class: 'actions' },
-      !readOnlyReason(alert) && h('button', { class: needsAck && 'primary', onclick: actions.respond },
-        needsAck ? t('alert.acknowledge') : t('alert.respond'), kbd('a')),
+    h(
+      'p',
+      { class: 'actions' },
+      !readOnlyReason(alert) &&
+        h(
+          'button',
+          { class: needsAck && 'primary', onclick: actions.respond },
+          needsAck ? t('alert.acknowledge') : t('alert.respond'),
+          kbd('a'),
+        ),
       assignment(alert, !readOnlyReason() && isActive, actions),
       canWrite && h('a', { class: 'button', href: `#/alert/${alert.id}/update` }, t('alert.edit'), kbd('u')),
-      canEnd && !alert.exercise && alert.owner === ownMember()
-        && h('button', { onclick: actions.readdress }, t('alert.changeRecipients')),
+      canEnd &&
+        !alert.exercise &&
+        alert.owner === ownMember() &&
+        h('button', { onclick: actions.readdress }, t('alert.changeRecipients')),
       canEnd && h('button', { onclick: () => actions.end('resolve') }, t('alert.resolve')),
       canEnd && h('button', { onclick: () => actions.end('cancel') }, t('alert.withdraw')),
       canWrite && alert.cancel_disputed && h('button', { onclick: actions.keepActive }, t('alert.keepActive')),
       h('button', { onclick: () => window.print() }, t('alert.print')),
-      formerRecipients.length > 0 && tag(t('alert.formerRecipients', { members: formatList(formerRecipients) }), 'warn'),
-      warnings(alert)));
+      formerRecipients.length > 0 &&
+        tag(t('alert.formerRecipients', { members: formatList(formerRecipients) }), 'warn'),
+      warnings(alert),
+    ),
+  );
 }

@@ -31,20 +31,39 @@ export function deliverySection(alert, reach) {
   const callout = code => {
     const { people, number, tlp } = onDuty(code);
     const member = nameOf(code);
-    return h('p', { class: 'call hatch-edge', 'data-label': tlp },
+    return h(
+      'p',
+      { class: 'call hatch-edge', 'data-label': tlp },
       h('b', number ? t('delivery.call', { member }) : t('delivery.noPhone', { member })),
       number && h('a', { class: 'number', href: '#/roster' }, number),
-      h('small', separated(' · ', people[0]?.name ?? t('delivery.dutyDesk'), unreachableLabel(code),
-        rich('alert.reference', { code: alert.code }))));
+      h(
+        'small',
+        separated(
+          ' · ',
+          people[0]?.name ?? t('delivery.dutyDesk'),
+          unreachableLabel(code),
+          rich('alert.reference', { code: alert.code }),
+        ),
+      ),
+    );
   };
-  return h('section', h('h2', t('delivery.title')),
+  return h(
+    'section',
+    h('h2', t('delivery.title')),
     h('meter', { min: 0, max: recipients.length, value: String(delivered), 'aria-label': t('delivery.meter') }),
-    h('p', separated(' ', rich('delivery.summary', { delivered, count: recipients.length }),
-      pending.length > 0 && t('delivery.pending', { members: formatList(pending.map(nameOf)) }))),
+    h(
+      'p',
+      separated(
+        ' ',
+        rich('delivery.summary', { delivered, count: recipients.length }),
+        pending.length > 0 && t('delivery.pending', { members: formatList(pending.map(nameOf)) }),
+      ),
+    ),
     undelivered.filter(isUnreachable).map(callout),
-    blocked.length > 0
-      && h('p', { class: 'call hatch-edge' }, h('b', t('delivery.cannotDecrypt', { members: formatList(blocked) }))),
-    relays.length > 0 && h('p', { class: 'hint' }, t('delivery.relays', { members: formatList(relays) })));
+    blocked.length > 0 &&
+      h('p', { class: 'call hatch-edge' }, h('b', t('delivery.cannotDecrypt', { members: formatList(blocked) }))),
+    relays.length > 0 && h('p', { class: 'hint' }, t('delivery.relays', { members: formatList(relays) })),
+  );
 }
 
 /**
@@ -56,15 +75,16 @@ const fieldOf = op => (op.op === 'unknown' ? undefined : op.field);
 const writtenValue = op => (op?.op === 'set' || op?.op === 'add' ? op.value : undefined);
 
 /** @param {(string | undefined)[]} fields */
-const fieldLabels = fields => [...new Set(fields)]
-  .map(field => (field ? label('field', field) : t('history.unknownField'))).join(', ');
+const fieldLabels = fields =>
+  [...new Set(fields)].map(field => (field ? label('field', field) : t('history.unknownField'))).join(', ');
 
 /** @param {Api<'HistoryItem'>} item */
 function describeChange({ member, section, action, ops }) {
   if (!ops.length) return rich('history.changed', { member });
   const fields = ops.map(fieldOf);
   if (section === 'core') {
-    return action === 'create' ? rich('history.published', { member })
+    return action === 'create'
+      ? rich('history.published', { member })
       : rich('history.changedFields', { member, fields: fieldLabels(fields) });
   }
   const values = Object.fromEntries(ops.map(op => [fieldOf(op) ?? '', writtenValue(op)]));
@@ -73,7 +93,8 @@ function describeChange({ member, section, action, ops }) {
   if (values.acknowledged) return rich('history.acknowledged', { member });
   const entered = fields.filter(field => field !== 'seen_at' && field !== 'answered');
   if (!entered.length) return rich('history.viewed', { member });
-  return entered.every(field => field === 'note') ? rich('history.commented', { member })
+  return entered.every(field => field === 'note')
+    ? rich('history.commented', { member })
     : rich('history.responded', { member, fields: fieldLabels(entered) });
 }
 
@@ -97,7 +118,8 @@ function parseValue(op) {
  */
 function attribution({ member, token }, name) {
   if (!token) return null;
-  return typeof name === 'string' && name !== token ? t('history.nameAndToken', { name, member, token })
+  return typeof name === 'string' && name !== token
+    ? t('history.nameAndToken', { name, member, token })
     : t('history.token', { member, token });
 }
 
@@ -105,16 +127,27 @@ function attribution({ member, token }, name) {
  * Describes the timeline entries that a change added. The time of the change comes from its node, unlike theirs.
  * @param {Api<'HistoryItem'>} item
  */
-const timelineEvents = item => item.ops.filter(op => fieldOf(op) === 'timeline').map(parseValue)
-  .filter(({ text }) => typeof text === 'string').map(({ at, author, text }) => ({
-    at: item.at,
-    message: rich('history.timelineEntry', { author: typeof author === 'string' ? author : item.member, text: String(text) }),
-    note: separated(' ', attribution(item) ?? `(${item.member})`,
-      typeof at === 'string' && Math.abs(Date.parse(at) - Date.parse(item.at)) > DELAY_THRESHOLD_MS
-        && t('history.statedTime', { time: formatTime(at) })),
-    delayMs: 0,
-    isEvent: true,
-  }));
+const timelineEvents = item =>
+  item.ops
+    .filter(op => fieldOf(op) === 'timeline')
+    .map(parseValue)
+    .filter(({ text }) => typeof text === 'string')
+    .map(({ at, author, text }) => ({
+      at: item.at,
+      message: rich('history.timelineEntry', {
+        author: typeof author === 'string' ? author : item.member,
+        text: String(text),
+      }),
+      note: separated(
+        ' ',
+        attribution(item) ?? `(${item.member})`,
+        typeof at === 'string' &&
+          Math.abs(Date.parse(at) - Date.parse(item.at)) > DELAY_THRESHOLD_MS &&
+          t('history.statedTime', { time: formatTime(at) }),
+      ),
+      delayMs: 0,
+      isEvent: true,
+    }));
 
 /**
  * Renders an alert's changes and timeline entries, newest first.
@@ -122,21 +155,38 @@ const timelineEvents = item => item.ops.filter(op => fieldOf(op) === 'timeline')
  */
 export function historySection(items) {
   // Skip changes that only add timeline entries, since those entries are listed themselves.
-  const changes = items.filter(item => !item.ops.length || item.ops.some(op => fieldOf(op) !== 'timeline')).map(item => ({
-    at: item.at,
-    delayMs: Date.parse(item.received_at) - Date.parse(item.at),
-    message: describeChange(item),
-    note: attribution(item, parseValue(item.ops.find(op => fieldOf(op) === 'acknowledged')).by),
-    isEvent: item.section === 'core',
-  }));
+  const changes = items
+    .filter(item => !item.ops.length || item.ops.some(op => fieldOf(op) !== 'timeline'))
+    .map(item => ({
+      at: item.at,
+      delayMs: Date.parse(item.received_at) - Date.parse(item.at),
+      message: describeChange(item),
+      note: attribution(item, parseValue(item.ops.find(op => fieldOf(op) === 'acknowledged')).by),
+      isEvent: item.section === 'core',
+    }));
   const events = items.filter(item => item.section === 'core').flatMap(item => timelineEvents(item).reverse());
   const entries = [...changes, ...events].sort((a, b) => Date.parse(b.at) - Date.parse(a.at));
-  const rows = entries.map(({ at, delayMs, message, note, isEvent }) => h('li', { class: isEvent && 'event' },
-    h('time', formatTime(at)),
-    h('p', message, note && h('small', ' ', note),
-      delayMs > DELAY_THRESHOLD_MS && h('small', ' ', t('history.delay', { duration: formatDuration(delayMs) })))));
-  return entries.length > 0 && h('section', h('h2', t('history.title')),
-    h('ol', { class: 'history', tabindex: 0, 'aria-label': t('history.label') }, rows));
+  const rows = entries.map(({ at, delayMs, message, note, isEvent }) =>
+    h(
+      'li',
+      { class: isEvent && 'event' },
+      h('time', formatTime(at)),
+      h(
+        'p',
+        message,
+        note && h('small', ' ', note),
+        delayMs > DELAY_THRESHOLD_MS && h('small', ' ', t('history.delay', { duration: formatDuration(delayMs) })),
+      ),
+    ),
+  );
+  return (
+    entries.length > 0 &&
+    h(
+      'section',
+      h('h2', t('history.title')),
+      h('ol', { class: 'history', tabindex: 0, 'aria-label': t('history.label') }, rows),
+    )
+  );
 }
 
 /**
@@ -168,29 +218,51 @@ export function detailsSection(alert, indicators, loadAll) {
   const attachment = ({ name, size }) => t('details.attachment', { name, megabytes: Math.round(size / 1e5) / 10 });
   const remaining = alert.indicators_total - indicators.length;
   /** @type {HTMLElement[]} */
-  const indicatorLines = lines(indicators, item => [h('code', item.value ?? item.pattern), h('small', ` ${item.type}`)]);
-  if (remaining > 0) indicatorLines.push(h('button', { onclick: loadAll }, t('details.showMore', { count: remaining })));
-  return h('section', h('h2', t('details.title')), h('dl',
-    detail(t('field.owner'), fullNameOf(alert.owner)),
-    alert.serial && detail(t('field.serial'), alert.serial),
-    detail(t('field.sectors'), joined(alert.sectors, value => label('sector', value))),
-    detail(t('field.countries'), joined(alert.countries)),
-    detail(t('field.actions'), joined(alert.actions, value => label('action', value))),
-    detail(t('field.handling'), joined(alert.handling, value => label('handling', value))),
-    detail(t('field.class'), label('class', alert.class)),
-    detail(t('field.classification'), joined(alert.classification)),
-    detail(t('field.received_at'), alert.received_at && formatTime(alert.received_at)),
-    detail(t('field.effective'), alert.effective && formatTime(alert.effective)),
-    detail(t('field.expires'), alert.expires && formatTime(alert.expires)),
-    detail(t('field.lang'), alert.lang && languageName(alert.lang)),
-    detail(t('field.translations'), joined(Object.keys(alert.translations ?? {}), languageName)),
-    detail(t('field.supersedes'), alertLinks(alert.supersedes)),
-    detail(t('field.related'), alertLinks(alert.related)),
-    detail(t('field.external_id'), alert.external_id),
-    detail(t('field.vulnerabilities'), joined(alert.vulnerabilities)),
-    detail(t('field.indicators'), indicatorLines),
-    detail(t('field.attachments'), lines(alert.attachments, attachment)),
-    detail(t('field.references'), lines(alert.references, item => [item.id, ' ', h('small', item.url)])),
-    detail(t('field.writers'), joined(alert.writers)),
-    detail(t('field.id'), h('code', alert.id))));
+  const indicatorLines = lines(indicators, item => [
+    h('code', item.value ?? item.pattern),
+    h('small', ` ${item.type}`),
+  ]);
+  if (remaining > 0)
+    indicatorLines.push(h('button', { onclick: loadAll }, t('details.showMore', { count: remaining })));
+  return h(
+    'section',
+    h('h2', t('details.title')),
+    h(
+      'dl',
+      detail(t('field.owner'), fullNameOf(alert.owner)),
+      alert.serial && detail(t('field.serial'), alert.serial),
+      detail(
+        t('field.sectors'),
+        joined(alert.sectors, value => label('sector', value)),
+      ),
+      detail(t('field.countries'), joined(alert.countries)),
+      detail(
+        t('field.actions'),
+        joined(alert.actions, value => label('action', value)),
+      ),
+      detail(
+        t('field.handling'),
+        joined(alert.handling, value => label('handling', value)),
+      ),
+      detail(t('field.class'), label('class', alert.class)),
+      detail(t('field.classification'), joined(alert.classification)),
+      detail(t('field.received_at'), alert.received_at && formatTime(alert.received_at)),
+      detail(t('field.effective'), alert.effective && formatTime(alert.effective)),
+      detail(t('field.expires'), alert.expires && formatTime(alert.expires)),
+      detail(t('field.lang'), alert.lang && languageName(alert.lang)),
+      detail(t('field.translations'), joined(Object.keys(alert.translations ?? {}), languageName)),
+      detail(t('field.supersedes'), alertLinks(alert.supersedes)),
+      detail(t('field.related'), alertLinks(alert.related)),
+      detail(t('field.external_id'), alert.external_id),
+      detail(t('field.vulnerabilities'), joined(alert.vulnerabilities)),
+      detail(t('field.indicators'), indicatorLines),
+      detail(t('field.attachments'), lines(alert.attachments, attachment)),
+      detail(
+        t('field.references'),
+        lines(alert.references, item => [item.id, ' ', h('small', item.url)]),
+      ),
+      detail(t('field.writers'), joined(alert.writers)),
+      detail(t('field.id'), h('code', alert.id)),
+    ),
+  );
 }

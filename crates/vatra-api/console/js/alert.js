@@ -1,7 +1,15 @@
 // The alert page: instructions, member responses, conflicts and history.
 
-import state, { bySeverityAndAge, isUnacknowledged, isUnreachable, nameOf, ownMember, progressOf, readOnlyReason,
-  withDefaults } from './state.js';
+import state, {
+  bySeverityAndAge,
+  isUnacknowledged,
+  isUnreachable,
+  nameOf,
+  ownMember,
+  progressOf,
+  readOnlyReason,
+  withDefaults,
+} from './state.js';
 import { h, kbd, markdown, patch, required, setChildren } from './dom.js';
 import { openEndDialog, openResponseDialog } from './alert-dialogs.js';
 import { alertHeader } from './alert-header.js';
@@ -55,9 +63,21 @@ export function openAlert(main, id) {
   const ownStatus = h('div');
   const detailsForm = responseForm(id, () => alert);
   const sidebar = h('div');
-  const article = h('article', { class: 'alert' }, top, h('div', { class: 'columns' }, content,
-    h('aside', h('section', { class: 'own-response', id: 'own-response', tabindex: -1 }, ownStatus, detailsForm),
-      sidebar)));
+  const article = h(
+    'article',
+    { class: 'alert' },
+    top,
+    h(
+      'div',
+      { class: 'columns' },
+      content,
+      h(
+        'aside',
+        h('section', { class: 'own-response', id: 'own-response', tabindex: -1 }, ownStatus, detailsForm),
+        sidebar,
+      ),
+    ),
+  );
   setChildren(main, article);
 
   const canWrite = () => etag !== null && required(alert).writers.includes(ownMember()) && !readOnlyReason(alert);
@@ -68,26 +88,38 @@ export function openAlert(main, id) {
     end: action => openEndDialog(required(alert), etag, action),
     readdress: () => openReaddressDialog(required(alert), etag),
     keepActive: () => resolveConflict('status', 'active'),
-    assign: () => changeAssignment(request('POST', '/alerts/{id}/claim', { id, body: { takes_over: claimToken() ?? null } })),
+    assign: () =>
+      changeAssignment(request('POST', '/alerts/{id}/claim', { id, body: { takes_over: claimToken() ?? null } })),
     unassign: () => {
       const token = claimToken();
       if (token !== undefined) changeAssignment(request('DELETE', '/alerts/{id}/claim', { id, query: { token } }));
     },
-    toggleOriginal: () => { showsOriginal = !showsOriginal; render(); },
+    toggleOriginal: () => {
+      showsOriginal = !showsOriginal;
+      render();
+    },
   };
 
   async function load() {
-    if (isLoading) { isStale = true; return; }
+    if (isLoading) {
+      isStale = true;
+      return;
+    }
     isLoading = true;
     try {
       const [view, delivery, changes] = await Promise.all([
-        request('GET', '/alerts/{id}', { id }), request('GET', '/alerts/{id}/reach', { id }), fetchAll('/alerts/{id}/history', { id })]);
+        request('GET', '/alerts/{id}', { id }),
+        request('GET', '/alerts/{id}/reach', { id }),
+        fetchAll('/alerts/{id}/history', { id }),
+      ]);
       alert = withDefaults(view.data);
       [etag, reach, history] = [view.etag, delivery.data, changes];
       if (alert.audience && alert.supersedes?.length) {
         // This request fails for a new recipient, which does not have the previous version.
-        formerRecipients = await request('GET', '/alerts/{id}', { id: alert.supersedes[0] })
-          .then(({ data }) => removedRecipients(data, view.data), () => []);
+        formerRecipients = await request('GET', '/alerts/{id}', { id: alert.supersedes[0] }).then(
+          ({ data }) => removedRecipients(data, view.data),
+          () => [],
+        );
       }
       if (!isClosed) render();
     } catch (error) {
@@ -96,12 +128,22 @@ export function openAlert(main, id) {
     } finally {
       isLoading = false;
     }
-    if (isStale && !isClosed) { isStale = false; load(); }
+    if (isStale && !isClosed) {
+      isStale = false;
+      load();
+    }
   }
 
   function renderNotFound() {
-    setChildren(main, h('div', { class: 'empty' }, h('p', t('alert.notFound')),
-      h('a', { class: 'button', href: '#/board' }, t('alert.backToBoard'))));
+    setChildren(
+      main,
+      h(
+        'div',
+        { class: 'empty' },
+        h('p', t('alert.notFound')),
+        h('a', { class: 'button', href: '#/board' }, t('alert.backToBoard')),
+      ),
+    );
   }
 
   function render() {
@@ -110,28 +152,49 @@ export function openAlert(main, id) {
     const text = textOf(showsOriginal ? { ...alert, translations: {} } : alert);
     article.className = `alert ${alert.exercise ? 'exercise' : alert.severity}`;
     article.dataset.label = alert.tlp;
-    patch(top, alertHeader(alert, { text, showsOriginal, canWrite: canWrite(), actions, formerRecipients }),
-      etag && conflictsSection(alert, canWrite() && resolveConflict));
-    patch(content,
-      alert.instruction && h('section', { class: 'todo' }, h('h2', t('field.instruction')),
-        h('div', { lang: alert.lang }, markdown(alert.instruction))),
+    patch(
+      top,
+      alertHeader(alert, { text, showsOriginal, canWrite: canWrite(), actions, formerRecipients }),
+      etag && conflictsSection(alert, canWrite() && resolveConflict),
+    );
+    patch(
+      content,
+      alert.instruction &&
+        h(
+          'section',
+          { class: 'todo' },
+          h('h2', t('field.instruction')),
+          h('div', { lang: alert.lang }, markdown(alert.instruction)),
+        ),
       text.body && h('section', { class: 'prose', lang: text.lang }, markdown(text.body)),
-      responseTable(alert, reach, memberOrder));
+      responseTable(alert, reach, memberOrder),
+    );
     patch(ownStatus, h('h2', nameOf(ownMember())), ownResponse(alert));
     detailsForm.hidden = readOnlyReason(alert) !== null;
-    patch(sidebar, deliverySection(alert, reach), historySection(history),
-      detailsSection(alert, indicators ?? alert.indicators ?? [], loadAllIndicators));
+    patch(
+      sidebar,
+      deliverySection(alert, reach),
+      historySection(history),
+      detailsSection(alert, indicators ?? alert.indicators ?? [], loadAllIndicators),
+    );
   }
 
   /** @param {Alert} alert */
   function ownResponse(alert) {
     const { acknowledged } = alert.responses[ownMember()] ?? {};
     if (!acknowledged && isUnacknowledged(alert)) {
-      return h('p', h('b', t('alert.unacknowledged')),
-        !readOnlyReason(alert) && [' ', rich('alert.acknowledgeHint', { keys: [kbd('a'), ' ', kbd('Enter')] })]);
+      return h(
+        'p',
+        h('b', t('alert.unacknowledged')),
+        !readOnlyReason(alert) && [' ', rich('alert.acknowledgeHint', { keys: [kbd('a'), ' ', kbd('Enter')] })],
+      );
     }
-    return h('p', statusBadge(displayStatus(progressOf(alert, ownMember()))), acknowledged
-      && h('small', ' ', t('alert.acknowledgedAt', { time: formatTime(acknowledged.at), name: acknowledged.by })));
+    return h(
+      'p',
+      statusBadge(displayStatus(progressOf(alert, ownMember()))),
+      acknowledged &&
+        h('small', ' ', t('alert.acknowledgedAt', { time: formatTime(acknowledged.at), name: acknowledged.by })),
+    );
   }
 
   /** @param {Promise<unknown>} writing */
@@ -203,10 +266,13 @@ export function openAlert(main, id) {
     },
     tab: '#/board',
     keys: {
-      a: () => { if (alert) actions.respond(); },
+      a: () => {
+        if (alert) actions.respond();
+      },
       m: () => {
         const reason = readOnlyReason();
-        if (reason) toast(reason); else actions.assign();
+        if (reason) toast(reason);
+        else actions.assign();
       },
       r: openDetailsForm,
       u: openEditor,
@@ -215,6 +281,8 @@ export function openAlert(main, id) {
     },
     update,
     tick: render,
-    close: () => { isClosed = true; },
+    close: () => {
+      isClosed = true;
+    },
   };
 }

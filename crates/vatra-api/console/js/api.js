@@ -65,7 +65,9 @@ export class ApiError extends Error {
 
 /** No response arrived, so the request may or may not have been applied. */
 export class NetworkError extends Error {
-  constructor() { super(t('error.noResponse')); }
+  constructor() {
+    super(t('error.noResponse'));
+  }
 }
 
 /** @param {string} text */
@@ -94,9 +96,15 @@ async function send(method, url, { body, headers = {} }, signal) {
   let response;
   try {
     response = await fetch(url, {
-      method, signal, cache: 'no-store', credentials: 'omit',
-      headers: { ...(token && { Authorization: `Bearer ${token}` }),
-        ...(body && { 'Content-Type': 'application/json' }), ...headers },
+      method,
+      signal,
+      cache: 'no-store',
+      credentials: 'omit',
+      headers: {
+        ...(token && { Authorization: `Bearer ${token}` }),
+        ...(body && { 'Content-Type': 'application/json' }),
+        ...headers,
+      },
       body: body && JSON.stringify(body),
     });
   } catch {
@@ -172,7 +180,12 @@ export async function* streamEvents(query, signal) {
   const timeout = new AbortController();
   let timer = setTimeout(() => timeout.abort(), STREAM_TIMEOUT_MS);
   try {
-    const response = await send('GET', urlOf('/stream.ndjson', { query }), {}, AbortSignal.any([signal, timeout.signal]));
+    const response = await send(
+      'GET',
+      urlOf('/stream.ndjson', { query }),
+      {},
+      AbortSignal.any([signal, timeout.signal]),
+    );
     if (!response.body) return;
     const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
     let partialLine = '';

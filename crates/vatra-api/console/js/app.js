@@ -29,7 +29,11 @@ const ROUTES = [
   [/^#\/roster$/, openRoster],
   [/^/, openBoard],
 ];
-const TABS = [['#/board', t('board.title'), '1'], ['#/mesh', t('mesh.title'), '2'], ['#/roster', t('roster.title'), '3']];
+const TABS = [
+  ['#/board', t('board.title'), '1'],
+  ['#/mesh', t('mesh.title'), '2'],
+  ['#/roster', t('roster.title'), '3'],
+];
 const RETRY_MS = 1000;
 const THEMES = ['auto', 'dark', 'light'];
 
@@ -38,8 +42,14 @@ const bar = required(document.getElementById('bar'));
 const clockText = h('time', { class: 'clock', title: t('app.clockTooltip') });
 const themeButton = h('button', { id: 'theme', class: 'quiet', title: t('app.themeTooltip'), onclick: nextTheme });
 const alarmButton = h('button', { class: 'quiet', onclick: () => openAlarmSettings(renderAlarmButton) });
-const search = h('input', { type: 'search', placeholder: t('app.search'), 'aria-label': t('app.searchLabel'),
-  autocomplete: 'off', spellcheck: 'false', oninput: () => view?.search?.(search.value) });
+const search = h('input', {
+  type: 'search',
+  placeholder: t('app.search'),
+  'aria-label': t('app.searchLabel'),
+  autocomplete: 'off',
+  spellcheck: 'false',
+  oninput: () => view?.search?.(search.value),
+});
 
 /**
  * The current view.
@@ -52,8 +62,16 @@ let hasShortcuts = getPreference('keys') !== 'off';
 function setTheme(theme) {
   document.documentElement.dataset.theme = theme;
   setPreference('theme', theme);
-  setChildren(themeButton, svg('svg', { viewBox: '0 0 14 14', 'aria-hidden': 'true' }, svg('circle', { cx: 7, cy: 7, r: 5.5 }),
-    svg('path', { d: 'M7 1.5a5.5 5.5 0 0 1 0 11z' })), label('theme', theme));
+  setChildren(
+    themeButton,
+    svg(
+      'svg',
+      { viewBox: '0 0 14 14', 'aria-hidden': 'true' },
+      svg('circle', { cx: 7, cy: 7, r: 5.5 }),
+      svg('path', { d: 'M7 1.5a5.5 5.5 0 0 1 0 11z' }),
+    ),
+    label('theme', theme),
+  );
 }
 
 function nextTheme() {
@@ -67,18 +85,38 @@ function renderAlarmButton() {
 
 function renderHeader() {
   const [me, { status }] = [currentUser(), state];
-  setChildren(bar,
-    h('a', { class: 'brand', href: '#/board' }, h('img', { src: 'mark.svg', alt: t('app.name') }),
-      h('b', status.name)),
-    h('nav', { 'aria-label': t('app.navigation') },
-      TABS.map(([href, name, digit]) => h('a', { href, title: t('app.shortcut', { key: digit }) }, name))),
+  setChildren(
+    bar,
+    h('a', { class: 'brand', href: '#/board' }, h('img', { src: 'mark.svg', alt: t('app.name') }), h('b', status.name)),
+    h(
+      'nav',
+      { 'aria-label': t('app.navigation') },
+      TABS.map(([href, name, digit]) => h('a', { href, title: t('app.shortcut', { key: digit }) }, name)),
+    ),
     h('span', { class: 'search' }, search, kbd('/')),
-    h('span', { class: 'grow' }), clockText,
-    h('span', { class: 'me', title: t('app.clearance', { tlp: tlpText(me.clearance) }) }, me.name,
-      me.name !== me.role && h('b', label('role', me.role))),
-    alarmButton, themeButton,
+    h('span', { class: 'grow' }),
+    clockText,
+    h(
+      'span',
+      { class: 'me', title: t('app.clearance', { tlp: tlpText(me.clearance) }) },
+      me.name,
+      me.name !== me.role && h('b', label('role', me.role)),
+    ),
+    alarmButton,
+    themeButton,
     h('button', { class: 'quiet', 'aria-label': t('help.title'), title: t('help.title'), onclick: showHelp }, '?'),
-    h('button', { class: 'quiet', onclick: () => { signOut(); renderLogin(); } }, t('app.signOut')));
+    h(
+      'button',
+      {
+        class: 'quiet',
+        onclick: () => {
+          signOut();
+          renderLogin();
+        },
+      },
+      t('app.signOut'),
+    ),
+  );
   renderAlarmButton();
   tick();
 }
@@ -89,7 +127,10 @@ function tick() {
 }
 
 function showHelp() {
-  openHelp(hasShortcuts, isOn => { hasShortcuts = isOn; setPreference('keys', isOn ? 'on' : 'off'); });
+  openHelp(hasShortcuts, isOn => {
+    hasShortcuts = isOn;
+    setPreference('keys', isOn ? 'on' : 'off');
+  });
 }
 
 /** Updates the page title. It includes the number of unacknowledged flash alerts, which is visible from other tabs. */
@@ -97,7 +138,8 @@ function updateTitle() {
   if (!view) return;
   const count = unacknowledgedFlashAlerts().length;
   const node = state.status.name;
-  document.title = count ? t('app.pageTitleWithCount', { count, view: view.title, node })
+  document.title = count
+    ? t('app.pageTitleWithCount', { count, view: view.title, node })
     : t('app.pageTitle', { view: view.title, node });
 }
 
@@ -128,17 +170,33 @@ function renderLogin(problem) {
   document.body.classList.remove('offline');
   setChildren(bar);
   setChildren(required(document.getElementById('status-bar')));
-  const field = h('input', { id: 'token', type: 'password', autocomplete: 'off', required: true,
-    'aria-describedby': 'token-help' });
+  const field = h('input', {
+    id: 'token',
+    type: 'password',
+    autocomplete: 'off',
+    required: true,
+    'aria-describedby': 'token-help',
+  });
   /** @param {Event} event */
-  const submit = event => { event.preventDefault(); open(signIn(field.value.trim(), onExpired)); };
+  const submit = event => {
+    event.preventDefault();
+    open(signIn(field.value.trim(), onExpired));
+  };
   main.className = 'login';
-  setChildren(main, h('form', { onsubmit: submit },
-    h('img', { src: 'mark.svg', alt: '', width: 40, height: 40 }), h('h1', t('app.name')),
-    h('label', { for: 'token' }, t('login.token')), field,
-    problem && h('p', { class: 'problem', role: 'alert' }, problem),
-    h('button', { class: 'primary' }, t('login.submit')),
-    h('p', { id: 'token-help' }, rich('login.help', { command: h('code', 'vatra console') }))));
+  setChildren(
+    main,
+    h(
+      'form',
+      { onsubmit: submit },
+      h('img', { src: 'mark.svg', alt: '', width: 40, height: 40 }),
+      h('h1', t('app.name')),
+      h('label', { for: 'token' }, t('login.token')),
+      field,
+      problem && h('p', { class: 'problem', role: 'alert' }, problem),
+      h('button', { class: 'primary' }, t('login.submit')),
+      h('p', { id: 'token-help' }, rich('login.help', { command: h('code', 'vatra console') })),
+    ),
+  );
   field.focus();
 }
 
@@ -172,21 +230,37 @@ function retrySignIn() {
 
 /** @type {Record<string, () => void>} */
 const SHORTCUTS = {
-  1: () => { location.hash = '#/board'; },
-  2: () => { location.hash = '#/mesh'; },
-  3: () => { location.hash = '#/roster'; },
-  '/': () => { search.focus(); search.select(); },
+  1: () => {
+    location.hash = '#/board';
+  },
+  2: () => {
+    location.hash = '#/mesh';
+  },
+  3: () => {
+    location.hash = '#/roster';
+  },
+  '/': () => {
+    search.focus();
+    search.select();
+  },
   '?': showHelp,
   t: nextTheme,
-  p: () => { location.hash = '#/publish'; },
-  Escape: () => { location.hash = '#/board'; },
+  p: () => {
+    location.hash = '#/publish';
+  },
+  Escape: () => {
+    location.hash = '#/board';
+  },
 };
 
 document.addEventListener('keydown', event => {
   if (!state.me || event.ctrlKey || event.metaKey || event.altKey || document.querySelector('dialog[open]')) return;
   const { target } = event;
   if (target instanceof HTMLElement && target.matches('input:not([type=checkbox], [type=radio]), textarea, select')) {
-    if (event.key === 'Escape') { target.blur(); if (target === search) view?.focus?.(); }
+    if (event.key === 'Escape') {
+      target.blur();
+      if (target === search) view?.focus?.();
+    }
     return;
   }
   if (!hasShortcuts && event.key.length === 1) return;
@@ -197,7 +271,9 @@ document.addEventListener('keydown', event => {
 });
 
 subscribe(changes => {
-  const incoming = [...changes.arrived, ...changes.urgent].flatMap(id => state.alerts.get(id) ?? []).filter(alert => alert.owner !== ownMember());
+  const incoming = [...changes.arrived, ...changes.urgent]
+    .flatMap(id => state.alerts.get(id) ?? [])
+    .filter(alert => alert.owner !== ownMember());
   if (incoming.length) raiseAlarm(incoming);
   renderStatusBar();
   if (changes.isCharter) return route();
@@ -208,13 +284,21 @@ resumeAudioOnInput(renderAlarmButton);
 markPrintedPages(main);
 window.addEventListener('hashchange', () => {
   const code = takeLoginCode();
-  if (code) open(signInWithCode(code, onExpired)); else route();
+  if (code) open(signInWithCode(code, onExpired));
+  else route();
 });
 // Report unexpected errors. Otherwise a broken page would appear to be working.
-window.addEventListener('unhandledrejection',
-  event => toast(event.reason?.message ?? t('app.unexpectedError')));
-setInterval(() => { if (state.me) tick(); }, 1000);
-setInterval(() => { if (state.me) { renderStatusBar(); remind(); view?.tick?.(); } }, 30000);
+window.addEventListener('unhandledrejection', event => toast(event.reason?.message ?? t('app.unexpectedError')));
+setInterval(() => {
+  if (state.me) tick();
+}, 1000);
+setInterval(() => {
+  if (state.me) {
+    renderStatusBar();
+    remind();
+    view?.tick?.();
+  }
+}, 30000);
 
 document.documentElement.lang = LOCALE;
 setChildren(required(document.querySelector('.skip')), t('app.skipLink'));

@@ -1,7 +1,15 @@
 // One row of the board: an alert and its status at each member.
 
-import state, { isObserver, isUnacknowledged, isUnreachable, nameOf, ownMember, progressOf, readOnlyReason,
-  unreachableLabel } from './state.js';
+import state, {
+  isObserver,
+  isUnacknowledged,
+  isUnreachable,
+  nameOf,
+  ownMember,
+  progressOf,
+  readOnlyReason,
+  unreachableLabel,
+} from './state.js';
 import { h, srOnly } from './dom.js';
 import { formatList, label, t } from './i18n.js';
 import { displayStatus, sealedBadge, statusIcon, statusLabel, tlpText } from './icons.js';
@@ -28,12 +36,21 @@ export function columnClass(member) {
 function statusCell(alert, member) {
   const status = statusAt(alert, member);
   const needsAck = member === ownMember() && isUnacknowledged(alert);
-  const prompt = () => (readOnlyReason(alert) ? h('span', { class: 'unacknowledged' }, statusIcon(status))
-    : h('kbd', { class: 'ack', 'aria-hidden': 'true' }, 'a'));
-  const description = [statusLabel(status), needsAck && t('filter.unacknowledged'),
-    isUnreachable(member) && unreachableLabel(member)];
-  return h('td', { class: columnClass(member), 'data-member': member },
-    needsAck ? prompt() : statusIcon(status), srOnly(description.filter(Boolean).join(', ')));
+  const prompt = () =>
+    readOnlyReason(alert)
+      ? h('span', { class: 'unacknowledged' }, statusIcon(status))
+      : h('kbd', { class: 'ack', 'aria-hidden': 'true' }, 'a');
+  const description = [
+    statusLabel(status),
+    needsAck && t('filter.unacknowledged'),
+    isUnreachable(member) && unreachableLabel(member),
+  ];
+  return h(
+    'td',
+    { class: columnClass(member), 'data-member': member },
+    needsAck ? prompt() : statusIcon(status),
+    srOnly(description.filter(Boolean).join(', ')),
+  );
 }
 
 /**
@@ -41,14 +58,23 @@ function statusCell(alert, member) {
  * @param {Alert} alert
  */
 function latestResponseCell(alert) {
-  const [member, response] = Object.entries(alert.responses).filter(([code]) => code !== alert.owner)
-    .sort(([, a], [, b]) => b.modified_at.localeCompare(a.modified_at))[0] ?? [];
+  const [member, response] =
+    Object.entries(alert.responses)
+      .filter(([code]) => code !== alert.owner)
+      .sort(([, a], [, b]) => b.modified_at.localeCompare(a.modified_at))[0] ?? [];
   if (!response) return h('td', { class: 'latest' });
   const text = response.note ?? response.impact?.text ?? response.assistance_text;
-  return h('td', { class: 'latest' },
-    h('span', formatTime(response.modified_at), ' ',
-      t('board.memberStatus', { member, status: statusLabel(statusAt(alert, member)) })),
-    text && h('small', text));
+  return h(
+    'td',
+    { class: 'latest' },
+    h(
+      'span',
+      formatTime(response.modified_at),
+      ' ',
+      t('board.memberStatus', { member, status: statusLabel(statusAt(alert, member)) }),
+    ),
+    text && h('small', text),
+  );
 }
 
 /**
@@ -61,7 +87,8 @@ function tags(alert, isForeign) {
   const requesters = Object.keys(alert.responses).filter(member => alert.responses[member].assistance === 'requested');
   return [
     claim && h('b', { class: 'tag' }, t('tag.assigned', { name: claim.by })),
-    requesters.length > 0 && h('b', { class: 'tag' }, t('tag.assistanceRequested', { members: formatList(requesters) })),
+    requesters.length > 0 &&
+      h('b', { class: 'tag' }, t('tag.assistanceRequested', { members: formatList(requesters) })),
     conflicts.length > 0 && h('b', { class: 'tag warn' }, t('tag.conflicts', { fields: conflicts.join(', ') })),
     alert.owner_status && h('b', { class: 'tag warn' }, t('tag.formerMember')),
     alert.cancel_disputed && h('b', { class: 'tag warn' }, t('tag.statusConflict')),
@@ -83,22 +110,44 @@ export function alertRow(id, columns, isWide, isNew) {
   const alert = state.alerts.get(id);
   // The alert ended while the user was interacting with the list. Keep a placeholder so that no row moves.
   if (!alert) {
-    return h('tr', { 'data-id': id, class: 'ended' }, h('td', { class: 'age' }, t('board.ended')),
-      h('th', { scope: 'row', colspan: columns.length + (isWide ? 2 : 1) },
-        h('a', { href: `#/alert/${id}` }, t('board.inactive'))));
+    return h(
+      'tr',
+      { 'data-id': id, class: 'ended' },
+      h('td', { class: 'age' }, t('board.ended')),
+      h(
+        'th',
+        { scope: 'row', colspan: columns.length + (isWide ? 2 : 1) },
+        h('a', { href: `#/alert/${id}` }, t('board.inactive')),
+      ),
+    );
   }
   const text = textOf(alert);
   const prefix = t('board.rowLabel', { severity: label('severity', alert.severity), member: nameOf(alert.owner) });
   const categories = [label('kind', alert.kind), ...alert.sectors.map(sector => label('sector', sector))];
-  return h('tr', { 'data-id': id, class: alert.exercise ? `${alert.severity} exercise` : alert.severity },
-    h('td', { class: 'age' },
+  return h(
+    'tr',
+    { 'data-id': id, class: alert.exercise ? `${alert.severity} exercise` : alert.severity },
+    h(
+      'td',
+      { class: 'age' },
       h('b', { 'data-badge': isNew && t('board.newBadge') }, formatDuration(now() - Date.parse(alert.issued_at))),
-      h('small', formatTime(alert.issued_at))),
-    h('th', { scope: 'row', 'data-label': alert.tlp },
-      h('a', { href: `#/alert/${id}`, title: text.title }, srOnly(`${prefix} `),
-        h('span', { class: 'owner', 'aria-hidden': 'true' }, alert.owner), h('bdi', { lang: text.lang }, text.title)),
-      h('small', categories.join(' · '), tags(alert, text.isForeign), h('span', { class: 'code' }, alert.code))),
-    isWide && latestResponseCell(alert), columns.map(member => statusCell(alert, member)));
+      h('small', formatTime(alert.issued_at)),
+    ),
+    h(
+      'th',
+      { scope: 'row', 'data-label': alert.tlp },
+      h(
+        'a',
+        { href: `#/alert/${id}`, title: text.title },
+        srOnly(`${prefix} `),
+        h('span', { class: 'owner', 'aria-hidden': 'true' }, alert.owner),
+        h('bdi', { lang: text.lang }, text.title),
+      ),
+      h('small', categories.join(' · '), tags(alert, text.isForeign), h('span', { class: 'code' }, alert.code)),
+    ),
+    isWide && latestResponseCell(alert),
+    columns.map(member => statusCell(alert, member)),
+  );
 }
 
 /**
@@ -134,10 +183,13 @@ export function describeCell(alert, code) {
   return [
     isUnreachable(code) ? t('board.lastKnownStatus', { member, status }) : t('board.memberStatus', { member, status }),
     isUnreachable(code) && unreachableLabel(code),
-    response?.acknowledged
-      && t('response.acknowledgedBy', { time: formatTime(response.acknowledged.at), name: response.acknowledged.by }),
+    response?.acknowledged &&
+      t('response.acknowledgedBy', { time: formatTime(response.acknowledged.at), name: response.acknowledged.by }),
     response?.outdated && t('tag.severityRaised'),
-    response?.impact?.text, response?.note,
+    response?.impact?.text,
+    response?.note,
     assistanceLabel({ assistance: response?.assistance }),
-  ].filter(Boolean).join(' · ');
+  ]
+    .filter(Boolean)
+    .join(' · ');
 }

@@ -1,7 +1,17 @@
 // The board: active alerts by severity and age, with their status at each member.
 
-import state, { bySeverityAndAge, connectionOf, isObserver, isUnacknowledged, isUnreachable, members, nameOf, ownMember,
-  readOnlyReason, unreachableLabel } from './state.js';
+import state, {
+  bySeverityAndAge,
+  connectionOf,
+  isObserver,
+  isUnacknowledged,
+  isUnreachable,
+  members,
+  nameOf,
+  ownMember,
+  readOnlyReason,
+  unreachableLabel,
+} from './state.js';
 import { closestTo, h, kbd, patch, setChildren, srOnly } from './dom.js';
 import { openResponseDialog } from './alert-dialogs.js';
 import { alertRow, columnClass, describeCell, patchRow } from './board-row.js';
@@ -31,9 +41,12 @@ const wide = matchMedia('(min-width: 1800px)');
 let current = null;
 
 const legend = () => [
-  MEMBER_STATUSES.map(status => [status === 'investigating' && h('i'),
-    h('span', statusIcon(status), statusLabel(status))]),
-  h('i'), h('span', h('span', { class: 'hatch swatch' }), t('member.unreachable')),
+  MEMBER_STATUSES.map(status => [
+    status === 'investigating' && h('i'),
+    h('span', statusIcon(status), statusLabel(status)),
+  ]),
+  h('i'),
+  h('span', h('span', { class: 'hatch swatch' }), t('member.unreachable')),
 ];
 
 /**
@@ -64,8 +77,14 @@ export function openBoard(main, _, search) {
   const widths = h('colgroup');
   const list = virtualTable(scroll, widths, head);
   const tools = toolbar(arrivals, render);
-  const board = h('section', { class: 'board', 'data-label': 'green' }, h('h1', { class: 'sr' }, t('board.title')),
-    tools.element, scroll, readout);
+  const board = h(
+    'section',
+    { class: 'board', 'data-label': 'green' },
+    h('h1', { class: 'sr' }, t('board.title')),
+    tools.element,
+    scroll,
+    readout,
+  );
   // Reserve space for the title. With many members, the table scrolls horizontally.
   list.table.style.minWidth = `${40 + columns.length * 2.65}rem`;
   scroll.append(list.table, empty);
@@ -90,33 +109,63 @@ export function openBoard(main, _, search) {
       const { behind, since } = connectionOf(member);
       if (isUnreachable(member)) {
         const time = formatTime(since);
-        return h('small', h('span', { 'aria-hidden': 'true' }, since && !isNarrow ? t('member.since', { time }) : time),
-          srOnly(unreachableLabel(member)));
+        return h(
+          'small',
+          h('span', { 'aria-hidden': 'true' }, since && !isNarrow ? t('member.since', { time }) : time),
+          srOnly(unreachableLabel(member)),
+        );
       }
       return behind.entries > 0 && h('small', { class: 'late' }, `−${behind.entries}`);
     };
-    patch(widths, ['age', 'title', wide.matches && 'latest', ...columns.map(width)].filter(Boolean)
-      .map(name => h('col', { class: name })));
-    patch(head, h('tr', h('th', { scope: 'col', class: 'age' }, t('board.age')),
-      h('th', { scope: 'col' }, t('board.alert')),
-      wide.matches && h('th', { scope: 'col' }, t('board.latestResponse')),
-      columns.map(member => h('th', { scope: 'col', class: columnClass(member) },
-        h('abbr', { title: nameOf(member) }, member), note(member)))));
+    patch(
+      widths,
+      ['age', 'title', wide.matches && 'latest', ...columns.map(width)]
+        .filter(Boolean)
+        .map(name => h('col', { class: name })),
+    );
+    patch(
+      head,
+      h(
+        'tr',
+        h('th', { scope: 'col', class: 'age' }, t('board.age')),
+        h('th', { scope: 'col' }, t('board.alert')),
+        wide.matches && h('th', { scope: 'col' }, t('board.latestResponse')),
+        columns.map(member =>
+          h(
+            'th',
+            { scope: 'col', class: columnClass(member) },
+            h('abbr', { title: nameOf(member) }, member),
+            note(member),
+          ),
+        ),
+      ),
+    );
   }
 
   /** @param {string} id */
   const buildRow = id => alertRow(id, columns, wide.matches, recent.has(id));
   /** @param {HTMLElement} row */
-  const markRow = row => { row.classList.toggle('current', row.dataset.id === current); return row; };
+  const markRow = row => {
+    row.classList.toggle('current', row.dataset.id === current);
+    return row;
+  };
   /**
    * @param {Alert[]} alerts
    * @param {number} count
    */
-  const groupRow = ([{ severity, exercise }], count) => h('tr', { class: exercise ? 'group exercise' : 'group' },
-    h('th', { colspan: columns.length + (wide.matches ? 3 : 2), scope: 'colgroup' },
-      exercise ? h('span', t('board.exerciseGroup', { name: exercise.name }))
-        : [severityIcon(severity), h('span', label('severity', severity))],
-      h('i', formatNumber(count))));
+  const groupRow = ([{ severity, exercise }], count) =>
+    h(
+      'tr',
+      { class: exercise ? 'group exercise' : 'group' },
+      h(
+        'th',
+        { colspan: columns.length + (wide.matches ? 3 : 2), scope: 'colgroup' },
+        exercise
+          ? h('span', t('board.exerciseGroup', { name: exercise.name }))
+          : [severityIcon(severity), h('span', label('severity', severity))],
+        h('i', formatNumber(count)),
+      ),
+    );
 
   const insertedAlerts = () => [...state.alerts.values()].filter(alert => !deferred.has(alert.id));
 
@@ -145,7 +194,11 @@ export function openBoard(main, _, search) {
   function emptyState() {
     if (!list.table.hidden) return null;
     if (!state.isLoaded) return h('p', t('board.loading'));
-    const showAll = () => { clearFilters(); search.value = ''; render(); };
+    const showAll = () => {
+      clearFilters();
+      search.value = '';
+      render();
+    };
     if (isFiltered()) return [h('p', t('board.noMatches')), h('button', { onclick: showAll }, t('board.clearFilters'))];
     return [h('p', t('board.empty')), h('p', t('board.upToDate', { time: formatTime(now()) }))];
   }
@@ -157,13 +210,16 @@ export function openBoard(main, _, search) {
   function refreshRows(ids = list.rendered.keys()) {
     for (const id of ids) {
       const row = list.rendered.get(id);
-      if (row?.dataset.id) { patchRow(row, buildRow(id)); markRow(row); }
+      if (row?.dataset.id) {
+        patchRow(row, buildRow(id));
+        markRow(row);
+      }
     }
   }
 
   // Defer new alerts while the user points at or has focused a row, so that a click cannot hit the wrong alert.
-  const isInteracting = () => isPointerInside || scroll.contains(document.activeElement)
-    || document.querySelector('dialog[open]') !== null;
+  const isInteracting = () =>
+    isPointerInside || scroll.contains(document.activeElement) || document.querySelector('dialog[open]') !== null;
 
   function renderArrivals() {
     const alerts = [...deferred].flatMap(id => state.alerts.get(id) ?? []).sort(bySeverityAndAge);
@@ -171,8 +227,13 @@ export function openBoard(main, _, search) {
     if (!alerts.length) return;
     const [{ severity, owner, exercise }] = alerts;
     arrivals.className = `arrivals ${exercise ? 'exercise' : severity}`;
-    setChildren(arrivals, severityIcon(severity), h('b', t('board.newAlerts', { count: alerts.length })),
-      h('span', `${owner} ${textOf(alerts[0]).title}`), kbd('n'));
+    setChildren(
+      arrivals,
+      severityIcon(severity),
+      h('b', t('board.newAlerts', { count: alerts.length })),
+      h('span', `${owner} ${textOf(alerts[0]).title}`),
+      kbd('n'),
+    );
   }
 
   /** Inserts the deferred alerts. */
@@ -182,7 +243,10 @@ export function openBoard(main, _, search) {
     deferred.clear();
     if (ids.length) {
       for (const id of ids) recent.add(id);
-      setTimeout(() => { for (const id of ids) recent.delete(id); refreshRows(ids); }, NEW_BADGE_MS);
+      setTimeout(() => {
+        for (const id of ids) recent.delete(id);
+        refreshRows(ids);
+      }, NEW_BADGE_MS);
     }
     renderArrivals();
     render();
@@ -190,7 +254,9 @@ export function openBoard(main, _, search) {
 
   function scheduleInsert() {
     clearTimeout(insertTimer);
-    insertTimer = setTimeout(() => { if (!isInteracting()) insertDeferred(); }, INSERT_DELAY_MS);
+    insertTimer = setTimeout(() => {
+      if (!isInteracting()) insertDeferred();
+    }, INSERT_DELAY_MS);
   }
 
   /**
@@ -202,8 +268,11 @@ export function openBoard(main, _, search) {
     if (!alerts.length) return;
     const [first, ...more] = alerts.sort(bySeverityAndAge);
     const [member, { title }] = [nameOf(first.owner), textOf(first)];
-    const sentences = [first.exercise ? t('board.announceExercise', { member, title })
-      : t('board.announce', { member, severity: label('severity', first.severity), title })];
+    const sentences = [
+      first.exercise
+        ? t('board.announceExercise', { member, title })
+        : t('board.announce', { member, severity: label('severity', first.severity), title }),
+    ];
     if (more.length) sentences.push(t('board.announceMore', { count: more.length }));
     announce(sentences.join(' '), first.class === 'flash' && !first.exercise);
   }
@@ -222,10 +291,16 @@ export function openBoard(main, _, search) {
     tools.render(insertedAlerts());
   }
 
-  const ids = () => list.rows().filter(row => row.height === ROW_REM).map(row => row.id);
+  const ids = () =>
+    list
+      .rows()
+      .filter(row => row.height === ROW_REM)
+      .map(row => row.id);
   /** @param {string} id */
   const focusRow = id => list.reveal(id, HEADER_REM)?.querySelector('a')?.focus({ preventScroll: true });
-  const focusCurrent = () => { if (current) focusRow(current); };
+  const focusCurrent = () => {
+    if (current) focusRow(current);
+  };
 
   /** @param {number} step */
   function move(step) {
@@ -261,16 +336,28 @@ export function openBoard(main, _, search) {
   function onClick(event) {
     const id = closestTo(event, 'tr[data-id]')?.dataset.id;
     if (!id || closestTo(event, 'a')) return;
-    if (!closestTo(event, '.ack')) { location.hash = `#/alert/${id}`; return; }
+    if (!closestTo(event, '.ack')) {
+      location.hash = `#/alert/${id}`;
+      return;
+    }
     select(id);
     respond();
   }
 
-  const onWidthChange = () => { refreshRows(); render(); };
+  const onWidthChange = () => {
+    refreshRows();
+    render();
+  };
   scroll.addEventListener('focusin', event => select(closestTo(event, 'tr')?.dataset.id ?? current));
   scroll.addEventListener('focusout', scheduleInsert);
-  scroll.addEventListener('pointerenter', () => { isPointerInside = true; });
-  scroll.addEventListener('pointerleave', () => { isPointerInside = false; showCellDetails(null); scheduleInsert(); });
+  scroll.addEventListener('pointerenter', () => {
+    isPointerInside = true;
+  });
+  scroll.addEventListener('pointerleave', () => {
+    isPointerInside = false;
+    showCellDetails(null);
+    scheduleInsert();
+  });
   scroll.addEventListener('pointermove', event => showCellDetails(closestTo(event, 'td.cell')));
   scroll.addEventListener('click', onClick);
   wide.addEventListener('change', onWidthChange);
@@ -280,15 +367,32 @@ export function openBoard(main, _, search) {
     title: t('board.title'),
     tab: '#/board',
     keys: {
-      j: () => move(1), k: () => move(-1), ArrowDown: () => move(1), ArrowUp: () => move(-1), a: respond,
-      n: () => { insertDeferred(); focusCurrent(); },
-      Escape: () => { if (document.activeElement instanceof HTMLElement) document.activeElement.blur(); select(null); },
+      j: () => move(1),
+      k: () => move(-1),
+      ArrowDown: () => move(1),
+      ArrowUp: () => move(-1),
+      a: respond,
+      n: () => {
+        insertDeferred();
+        focusCurrent();
+      },
+      Escape: () => {
+        if (document.activeElement instanceof HTMLElement) document.activeElement.blur();
+        select(null);
+      },
     },
     searchText: filters.text,
-    search: text => { filters.text = text.trim().toLowerCase(); render(); },
+    search: text => {
+      filters.text = text.trim().toLowerCase();
+      render();
+    },
     update,
     tick: () => refreshRows(),
     focus: focusCurrent,
-    close: () => { clearTimeout(insertTimer); wide.removeEventListener('change', onWidthChange); list.close(); },
+    close: () => {
+      clearTimeout(insertTimer);
+      wide.removeEventListener('change', onWidthChange);
+      list.close();
+    },
   };
 }

@@ -33,15 +33,39 @@ export function conflictsSection(alert, resolve) {
     const text = fieldValueLabel(field, value);
     const otherTexts = others.map(other => fieldValueLabel(field, other.value));
     const buttonLabel = t('conflicts.useLabel', { field: label('field', field), value: text });
-    return h('div', { class: 'value' },
+    return h(
+      'div',
+      { class: 'value' },
       h('p', h('bdi', value === null ? h('i', text) : highlightDifferences(text, otherTexts))),
       resolve && h('button', { 'aria-label': buttonLabel, onclick: () => resolve(field, value) }, t('conflicts.use')),
-      h('small', separated(' · ', separated(', ', member, at && formatTime(at)), isShown && t('conflicts.current'))));
+      h('small', separated(' · ', separated(', ', member, at && formatTime(at)), isShown && t('conflicts.current'))),
+    );
   };
-  const hint = resolve ? t('conflicts.chooseHint') : t('conflicts.readOnlyHint', { members: formatList(alert.writers) });
-  return h('section', { class: 'conflicts', 'aria-label': t('conflicts.label') },
+  const hint = resolve
+    ? t('conflicts.chooseHint')
+    : t('conflicts.readOnlyHint', { members: formatList(alert.writers) });
+  return h(
+    'section',
+    { class: 'conflicts', 'aria-label': t('conflicts.label') },
     h('h2', t('conflicts.title', { count: fields.length }), h('small', ' ', hint)),
-    fields.map(([field, values]) => h('div', { class: 'conflict' }, h('h3', label('field', field)),
-      h('div', { class: 'values' }, values.map((item, index) =>
-        option(field, item, values.filter(other => other !== item), index === 0))))));
+    fields.map(([field, values]) =>
+      h(
+        'div',
+        { class: 'conflict' },
+        h('h3', label('field', field)),
+        h(
+          'div',
+          { class: 'values' },
+          values.map((item, index) =>
+            option(
+              field,
+              item,
+              values.filter(other => other !== item),
+              index === 0,
+            ),
+          ),
+        ),
+      ),
+    ),
+  );
 }

@@ -9,7 +9,10 @@ import { h } from './dom.js';
  * @param {() => void} [onClose]
  */
 export function openDialog(props, children, onClose) {
-  const close = () => { dialog.remove(); onClose?.(); };
+  const close = () => {
+    dialog.remove();
+    onClose?.();
+  };
   const dialog = h('dialog', { ...props, onclose: close }, children);
   document.body.append(dialog);
   dialog.showModal();

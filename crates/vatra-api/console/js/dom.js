@@ -21,9 +21,11 @@ export function required(value) {
 export const closestTo = (event, selector) => /** @type {Element} */ (event.target).closest(selector);
 
 /** @param {Child[]} children */
-const flatten = children => /** @type {unknown[]} */ (children).flat(Infinity)
-  .filter(child => child !== null && child !== undefined && child !== false)
-  .map(child => (child instanceof Node ? child : String(child)));
+const flatten = children =>
+  /** @type {unknown[]} */ (children)
+    .flat(Infinity)
+    .filter(child => child !== null && child !== undefined && child !== false)
+    .map(child => (child instanceof Node ? child : String(child)));
 
 /**
  * @param {unknown} value
@@ -41,7 +43,8 @@ function build(element, first, rest) {
   for (const [name, value] of Object.entries(isProps(first) ? first : {})) {
     if (value === undefined || value === null || value === false) continue;
     if (name.startsWith('on')) element.addEventListener(name.slice(2), /** @type {EventListener} */ (value));
-    else if (name in element && typeof value !== 'string' && typeof value !== 'number') Object.assign(element, { [name]: value });
+    else if (name in element && typeof value !== 'string' && typeof value !== 'number')
+      Object.assign(element, { [name]: value });
     else element.setAttribute(name, value === true ? '' : String(value));
   }
   element.append(...flatten(isProps(first) ? rest : [first, ...rest]));
@@ -77,8 +80,8 @@ export const setChildren = (element, ...children) => element.replaceChildren(...
  * @param {string} separator
  * @param {...Child} items
  */
-export const separated = (separator, ...items) => items.filter(Boolean)
-  .map((item, index) => [index > 0 && separator, item]);
+export const separated = (separator, ...items) =>
+  items.filter(Boolean).map((item, index) => [index > 0 && separator, item]);
 
 // Elements with listeners or internal state. `patch` keeps or replaces them as a whole.
 const STATEFUL = 'a, button, input, select, textarea, form, details, svg';
@@ -87,8 +90,11 @@ const STATEFUL = 'a, button, input, select, textarea, form, details, svg';
  * @param {Node} old
  * @param {Node} next
  */
-const isSameContainer = (old, next) => old instanceof Element && next instanceof Element && !old.matches(STATEFUL)
-  && old.cloneNode(false).isEqualNode(next.cloneNode(false));
+const isSameContainer = (old, next) =>
+  old instanceof Element &&
+  next instanceof Element &&
+  !old.matches(STATEFUL) &&
+  old.cloneNode(false).isEqualNode(next.cloneNode(false));
 
 /**
  * Updates the children of `element` by diffing. Unchanged nodes are kept, which preserves focus, open sections and
@@ -150,6 +156,11 @@ export function markdown(text) {
   return (text ?? '').split(/\n{2,}/).map(block => {
     const lines = block.split('\n');
     const isList = lines.every(line => /^[-*] /.test(line));
-    return isList ? h('ul', lines.map(line => h('li', inlineCode(line.slice(2))))) : h('p', inlineCode(lines.join(' ')));
+    return isList
+      ? h(
+          'ul',
+          lines.map(line => h('li', inlineCode(line.slice(2)))),
+        )
+      : h('p', inlineCode(lines.join(' ')));
   });
 }

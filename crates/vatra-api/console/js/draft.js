@@ -7,8 +7,22 @@ import { loadItem, removeItem, saveItem } from './session-storage.js';
  * @type {FormValues}
  */
 const FIELDS = {
-  title: '', severity: null, tlp: null, kind: 'incident', sectors: [], instruction: '', body: '', actions: [],
-  urgency: null, certainty: null, countries: [], vulnerabilities: [], lang: '', expires: '', audience: [], exercise: null,
+  title: '',
+  severity: null,
+  tlp: null,
+  kind: 'incident',
+  sectors: [],
+  instruction: '',
+  body: '',
+  actions: [],
+  urgency: null,
+  certainty: null,
+  countries: [],
+  vulnerabilities: [],
+  lang: '',
+  expires: '',
+  audience: [],
+  exercise: null,
 };
 
 const FIELD_NAMES = /** @type {(keyof FormValues)[]} */ (Object.keys(FIELDS));
@@ -25,8 +39,12 @@ const isSame = (a, b) => JSON.stringify(a) === JSON.stringify(b);
  * Converts an alert to form values.
  * @param {Api<'AlertView'>} alert
  */
-const valuesOf = alert => /** @type {FormValues} */ (Object.fromEntries(FIELD_NAMES.map(field =>
-  [field, (field === 'exercise' ? alert.exercise?.name : alert[field]) ?? FIELDS[field]])));
+const valuesOf = alert =>
+  /** @type {FormValues} */ (
+    Object.fromEntries(
+      FIELD_NAMES.map(field => [field, (field === 'exercise' ? alert.exercise?.name : alert[field]) ?? FIELDS[field]]),
+    )
+  );
 
 /**
  * Returns the saved draft or a new one. `base` and `etag` identify the version of the alert that it started from.
@@ -47,7 +65,8 @@ export function openDraft(id, alert, etag) {
  * @param {Draft} draft
  */
 export function saveDraft(draft) {
-  if (isSame(draft.values, draft.base)) removeItem(storageKey(draft.id)); else saveItem(storageKey(draft.id), draft);
+  if (isSame(draft.values, draft.base)) removeItem(storageKey(draft.id));
+  else saveItem(storageKey(draft.id), draft);
 }
 
 /** @param {string | undefined} id */
@@ -60,8 +79,13 @@ export const discardDraft = id => removeItem(storageKey(id));
  * @param {Draft} draft
  * @returns {Pick<Api<'AlertPatch'>, Exclude<keyof FormValues, 'kind' | 'audience' | 'exercise'>>}
  */
-export const changesOf = ({ base, values }) => Object.fromEntries(FIELD_NAMES
-  .filter(field => !isSame(values[field], base[field])).map(field => [field, values[field] === '' ? null : values[field]]));
+export const changesOf = ({ base, values }) =>
+  Object.fromEntries(
+    FIELD_NAMES.filter(field => !isSame(values[field], base[field])).map(field => [
+      field,
+      values[field] === '' ? null : values[field],
+    ]),
+  );
 
 /** Generates an idempotency key. `crypto.randomUUID` is not available outside a secure context. */
 const newKey = () => Array.from(crypto.getRandomValues(new Uint32Array(4)), part => part.toString(16)).join('-');
@@ -90,8 +114,11 @@ export function publishRequest(draft) {
 export function rebase(draft, alert, etag) {
   const latest = valuesOf(alert);
   const changed = FIELD_NAMES.filter(field => !isSame(latest[field], draft.base[field]));
-  const changes = changed.map(field =>
-    ({ field, value: latest[field], isEdited: !isSame(draft.values[field], draft.base[field]) }));
+  const changes = changed.map(field => ({
+    field,
+    value: latest[field],
+    isEdited: !isSame(draft.values[field], draft.base[field]),
+  }));
   for (const { field, value, isEdited } of changes) if (!isEdited) Object.assign(draft.values, { [field]: value });
   Object.assign(draft, { base: latest, etag });
   saveDraft(draft);

@@ -44,16 +44,34 @@ function start(event) {
 export function drillControls() {
   const running = h('section', { class: 'drill' });
   const others = otherMembers();
-  const form = h('form', { class: 'drill', onsubmit: start }, h('h2', t('drill.title')),
-    h('div', { class: 'checkboxes', role: 'group', 'aria-label': t('drill.members') },
-      others.map(member => h('label', h('input', { type: 'checkbox', name: 'member', value: member }), member))),
-    h('p', { class: 'row' },
-      h('select', { name: 'seconds', 'aria-label': t('drill.duration') },
-        DURATIONS.map(([value, name]) => h('option', { value }, name))),
-      h('input', { name: 'reason', 'aria-label': t('common.reason'), placeholder: t('drill.reasonPlaceholder'),
-        required: true, maxlength: 256 }),
-      h('button', t('drill.start'))),
-    h('p', { class: 'hint' }, t('drill.hint')));
+  const form = h(
+    'form',
+    { class: 'drill', onsubmit: start },
+    h('h2', t('drill.title')),
+    h(
+      'div',
+      { class: 'checkboxes', role: 'group', 'aria-label': t('drill.members') },
+      others.map(member => h('label', h('input', { type: 'checkbox', name: 'member', value: member }), member)),
+    ),
+    h(
+      'p',
+      { class: 'row' },
+      h(
+        'select',
+        { name: 'seconds', 'aria-label': t('drill.duration') },
+        DURATIONS.map(([value, name]) => h('option', { value }, name)),
+      ),
+      h('input', {
+        name: 'reason',
+        'aria-label': t('common.reason'),
+        placeholder: t('drill.reasonPlaceholder'),
+        required: true,
+        maxlength: 256,
+      }),
+      h('button', t('drill.start')),
+    ),
+    h('p', { class: 'hint' }, t('drill.hint')),
+  );
 
   function render() {
     const [cut] = state.status.cuts;
@@ -63,10 +81,17 @@ export function drillControls() {
     }
     const { members, by: name, reason } = cut;
     const time = formatTime(cut.until);
-    patch(running, h('h2', t('drill.running')),
-      h('p', members.length ? t('drill.status', { members: formatList(members), time, name, reason })
-        : t('drill.statusAll', { time, name, reason })),
-      hasRole('operator') && h('button', { class: 'primary', onclick: heal }, t('drill.end')));
+    patch(
+      running,
+      h('h2', t('drill.running')),
+      h(
+        'p',
+        members.length
+          ? t('drill.status', { members: formatList(members), time, name, reason })
+          : t('drill.statusAll', { time, name, reason }),
+      ),
+      hasRole('operator') && h('button', { class: 'primary', onclick: heal }, t('drill.end')),
+    );
   }
 
   render();

@@ -12,9 +12,30 @@ export const strictestTlp = labels => TLP_LEVELS.findLast(level => labels.includ
 /** @type {Api<'AlertKind'>[]} */
 export const KINDS = ['incident', 'outage', 'threat', 'vulnerability', 'campaign', 'advisory', 'request'];
 /** @type {Api<'Sector'>[]} */
-export const SECTORS = ['energy', 'transport', 'communications', 'digital-infrastructure', 'ict-services', 'health',
-  'banking', 'financial-markets', 'water', 'government', 'state-registries', 'elections', 'civil-defence',
-  'defence-civil', 'food', 'space', 'chemical', 'nuclear', 'manufacturing', 'research', 'media', 'postal'];
+export const SECTORS = [
+  'energy',
+  'transport',
+  'communications',
+  'digital-infrastructure',
+  'ict-services',
+  'health',
+  'banking',
+  'financial-markets',
+  'water',
+  'government',
+  'state-registries',
+  'elections',
+  'civil-defence',
+  'defence-civil',
+  'food',
+  'space',
+  'chemical',
+  'nuclear',
+  'manufacturing',
+  'research',
+  'media',
+  'postal',
+];
 /** @type {Api<'Assessment'>[]} */
 export const ASSESSMENTS = ['not-affected', 'investigating', 'affected', 'contained', 'recovered'];
 /** @type {Api<'Urgency'>[]} */

@@ -52,7 +52,10 @@ export function controls(values, onChange) {
    * @param {string} field
    * @param {string | string[]} value
    */
-  const onInput = (field, value) => { Object.assign(values, { [field]: value }); onChange(); };
+  const onInput = (field, value) => {
+    Object.assign(values, { [field]: value });
+    onChange();
+  };
   /** @param {string} field */
   const listOf = field => /** @type {string[]} */ (values[field]);
   /**
@@ -60,36 +63,61 @@ export function controls(values, onChange) {
    * @param {string} value
    * @param {boolean} disabled
    */
-  const radio = (field, value, disabled) => h('input', {
-    type: 'radio', name: field, value, checked: values[field] === value, disabled, onchange: () => onInput(field, value),
-  });
+  const radio = (field, value, disabled) =>
+    h('input', {
+      type: 'radio',
+      name: field,
+      value,
+      checked: values[field] === value,
+      disabled,
+      onchange: () => onInput(field, value),
+    });
   /**
    * @param {string} field
    * @param {string} value
    */
-  const checkbox = (field, value) => h('input', {
-    type: 'checkbox', name: field, value, checked: listOf(field).includes(value),
-    onchange: event => {
-      const others = listOf(field).filter(item => item !== value);
-      onInput(field, event.target.checked ? [...others, value] : others);
-    },
-  });
+  const checkbox = (field, value) =>
+    h('input', {
+      type: 'checkbox',
+      name: field,
+      value,
+      checked: listOf(field).includes(value),
+      onchange: event => {
+        const others = listOf(field).filter(item => item !== value);
+        onInput(field, event.target.checked ? [...others, value] : others);
+      },
+    });
   return {
     /**
      * @param {FieldOf<Values, string>} field
      * @param {string} caption
      * @param {Props<HTMLInputElement>} props
      */
-    text: (field, caption, props) => fieldRow('label', field, caption,
-      h('input', { name: field, value: values[field], oninput: event => onInput(field, event.target.value), ...props })),
+    text: (field, caption, props) =>
+      fieldRow(
+        'label',
+        field,
+        caption,
+        h('input', {
+          name: field,
+          value: values[field],
+          oninput: event => onInput(field, event.target.value),
+          ...props,
+        }),
+      ),
 
     /**
      * @param {FieldOf<Values, string>} field
      * @param {string} caption
      * @param {number} rows
      */
-    textArea: (field, caption, rows) => fieldRow('label', field, caption,
-      h('textarea', { name: field, rows, oninput: event => onInput(field, event.target.value) }, values[field])),
+    textArea: (field, caption, rows) =>
+      fieldRow(
+        'label',
+        field,
+        caption,
+        h('textarea', { name: field, rows, oninput: event => onInput(field, event.target.value) }, values[field]),
+      ),
 
     /**
      * A comma-separated list. `normalize` is applied to each item.
@@ -98,20 +126,43 @@ export function controls(values, onChange) {
      * @param {string} placeholder
      * @param {(item: string) => string} [normalize]
      */
-    list: (field, caption, placeholder, normalize = item => item) => fieldRow('label', field, caption, h('input', {
-      name: field, placeholder, value: listOf(field).join(', '),
-      oninput: event => onInput(field, event.target.value.split(/[,;\s]+/).filter(Boolean).map(normalize)),
-    })),
+    list: (field, caption, placeholder, normalize = item => item) =>
+      fieldRow(
+        'label',
+        field,
+        caption,
+        h('input', {
+          name: field,
+          placeholder,
+          value: listOf(field).join(', '),
+          oninput: event =>
+            onInput(
+              field,
+              event.target.value
+                .split(/[,;\s]+/)
+                .filter(Boolean)
+                .map(normalize),
+            ),
+        }),
+      ),
 
     /**
      * A date and time in UTC.
      * @param {FieldOf<Values, string>} field
      * @param {string} caption
      */
-    time: (field, caption) => fieldRow('label', field, caption, h('input', {
-      type: 'datetime-local', name: field, value: values[field]?.slice(0, 16),
-      onchange: event => onInput(field, event.target.value && `${event.target.value}:00Z`),
-    })),
+    time: (field, caption) =>
+      fieldRow(
+        'label',
+        field,
+        caption,
+        h('input', {
+          type: 'datetime-local',
+          name: field,
+          value: values[field]?.slice(0, 16),
+          onchange: event => onInput(field, event.target.value && `${event.target.value}:00Z`),
+        }),
+      ),
 
     /**
      * @template {string} T
@@ -121,9 +172,17 @@ export function controls(values, onChange) {
      * @param {(value: T) => Child} render
      * @param {boolean} [disabled]
      */
-    radios: (field, caption, options, render, disabled = false) => fieldRow('div', field, caption,
-      h('div', { class: 'choice', role: 'radiogroup', 'aria-label': caption },
-        options.map(value => h('label', radio(field, value, disabled), render(value))))),
+    radios: (field, caption, options, render, disabled = false) =>
+      fieldRow(
+        'div',
+        field,
+        caption,
+        h(
+          'div',
+          { class: 'choice', role: 'radiogroup', 'aria-label': caption },
+          options.map(value => h('label', radio(field, value, disabled), render(value))),
+        ),
+      ),
 
     /**
      * @param {FieldOf<Values, string[]>} field
@@ -131,9 +190,17 @@ export function controls(values, onChange) {
      * @param {string[]} options
      * @param {(value: string) => Child} render
      */
-    checkboxes: (field, caption, options, render) => fieldRow('div', field, caption,
-      h('div', { class: 'checkboxes', role: 'group', 'aria-label': caption },
-        options.map(value => h('label', checkbox(field, value), render(value))))),
+    checkboxes: (field, caption, options, render) =>
+      fieldRow(
+        'div',
+        field,
+        caption,
+        h(
+          'div',
+          { class: 'checkboxes', role: 'group', 'aria-label': caption },
+          options.map(value => h('label', checkbox(field, value), render(value))),
+        ),
+      ),
   };
 }
 

@@ -26,7 +26,8 @@ const DEFAULTS = { quick: 'all', sector: '', owner: '', text: '' };
 
 /** The active filters. They are kept here so that they survive a visit to another view. */
 export const filters = { ...DEFAULTS };
-export const isFiltered = () => Object.entries(DEFAULTS).some(([name, value]) => filters[/** @type {keyof typeof DEFAULTS} */ (name)] !== value);
+export const isFiltered = () =>
+  Object.entries(DEFAULTS).some(([name, value]) => filters[/** @type {keyof typeof DEFAULTS} */ (name)] !== value);
 export const clearFilters = () => Object.assign(filters, DEFAULTS);
 
 /** @param {Alert} alert */
@@ -35,9 +36,19 @@ export function matches(alert) {
   if (filters.sector && !alert.sectors.some(sector => sector === filters.sector)) return false;
   if (filters.owner && alert.owner !== filters.owner) return false;
   if (!filters.text) return true;
-  const texts = [alert.title, textOf(alert).title, alert.code, alert.owner, nameOf(alert.owner), alert.kind,
-    label('kind', alert.kind), ...alert.sectors, ...alert.sectors.map(sector => label('sector', sector)),
-    alert.body, alert.external_id];
+  const texts = [
+    alert.title,
+    textOf(alert).title,
+    alert.code,
+    alert.owner,
+    nameOf(alert.owner),
+    alert.kind,
+    label('kind', alert.kind),
+    ...alert.sectors,
+    ...alert.sectors.map(sector => label('sector', sector)),
+    alert.body,
+    alert.external_id,
+  ];
   return texts.join(' ').toLowerCase().includes(filters.text);
 }
 
@@ -51,7 +62,10 @@ export function toolbar(arrivals, onChange) {
    * @param {keyof typeof DEFAULTS} field
    * @param {string} value
    */
-  const setFilter = (field, value) => { filters[field] = value; onChange(); };
+  const setFilter = (field, value) => {
+    filters[field] = value;
+    onChange();
+  };
   const quick = Object.entries(QUICK_FILTERS).map(([id, [name, test]]) => {
     const count = h('i');
     return { id, test, count, button: h('button', { onclick: () => setFilter('quick', id) }, name, count) };
@@ -70,8 +84,11 @@ export function toolbar(arrivals, onChange) {
        */
       render(options, labelOf) {
         const shown = options.filter(([value, isPresent]) => isPresent || filters[field] === value);
-        patch(element, h('option', { value: '' }, caption),
-          shown.map(([value]) => h('option', { value }, labelOf(value))));
+        patch(
+          element,
+          h('option', { value: '' }, caption),
+          shown.map(([value]) => h('option', { value }, labelOf(value))),
+        );
         element.value = filters[field];
       },
     };
@@ -81,8 +98,16 @@ export function toolbar(arrivals, onChange) {
   const publish = h('a', { class: 'button', href: '#/publish' }, t('form.publish'), kbd('p'));
 
   return {
-    element: h('div', { class: 'toolbar', role: 'group', 'aria-label': t('filter.label') },
-      quick.map(({ button }) => button), sector.element, owner.element, h('span', { class: 'grow' }), arrivals, publish),
+    element: h(
+      'div',
+      { class: 'toolbar', role: 'group', 'aria-label': t('filter.label') },
+      quick.map(({ button }) => button),
+      sector.element,
+      owner.element,
+      h('span', { class: 'grow' }),
+      arrivals,
+      publish,
+    ),
     /** @param {Alert[]} alerts */
     render(alerts) {
       for (const { id, test, count, button } of quick) {
@@ -93,8 +118,14 @@ export function toolbar(arrivals, onChange) {
       }
       const sectors = new Set(alerts.flatMap(alert => alert.sectors));
       const owners = new Set(alerts.map(alert => alert.owner));
-      sector.render(SECTORS.map(item => [item, sectors.has(item)]), value => label('sector', value));
-      owner.render(members().map(item => [item, owners.has(item)]), nameOf);
+      sector.render(
+        SECTORS.map(item => [item, sectors.has(item)]),
+        value => label('sector', value),
+      );
+      owner.render(
+        members().map(item => [item, owners.has(item)]),
+        nameOf,
+      );
       publish.hidden = readOnlyReason() !== null;
     },
   };

@@ -9,8 +9,15 @@ import { ACTIONS, CERTAINTIES, KINDS, SECTORS, SEVERITIES, URGENCIES, strictestT
 import { VALUE_LABELS, controls, fieldValueLabel, showFieldError } from './fields.js';
 import { label, rich, t } from './i18n.js';
 import { severityIcon, tlpBadge } from './icons.js';
-import { allowedTlpLevels, audienceOptions, confirmRed, missingKeyWarning, needsAudience, recipientsOf,
-  recipientsPreview } from './recipients.js';
+import {
+  allowedTlpLevels,
+  audienceOptions,
+  confirmRed,
+  missingKeyWarning,
+  needsAudience,
+  recipientsOf,
+  recipientsPreview,
+} from './recipients.js';
 import { toast } from './toast.js';
 
 /**
@@ -32,15 +39,26 @@ export function openForm(main, id) {
   let form = null;
   let isClosed = false;
   /** @param {string} message */
-  const showError = message => setChildren(main, h('div', { class: 'empty' }, h('p', message),
-    h('a', { class: 'button', href: id ? `#/alert/${id}` : '#/board' }, t('common.back'))));
+  const showError = message =>
+    setChildren(
+      main,
+      h(
+        'div',
+        { class: 'empty' },
+        h('p', message),
+        h('a', { class: 'button', href: id ? `#/alert/${id}` : '#/board' }, t('common.back')),
+      ),
+    );
 
   /**
    * Shows a draft. The form is rebuilt when the draft is discarded or rebased on a concurrent change.
    * @param {Draft} draft
    */
   function show(draft) {
-    const onDiscard = () => { discardDraft(id); open(); };
+    const onDiscard = () => {
+      discardDraft(id);
+      open();
+    };
     /**
      * @param {Api<'AlertView'>} alert
      * @param {string | null} etag
@@ -76,15 +94,23 @@ export function openForm(main, id) {
     title: formTitle(id),
     tab: '#/board',
     update: changes => form?.update(changes),
-    close: () => { isClosed = true; },
+    close: () => {
+      isClosed = true;
+    },
   };
 }
 
 /** @param {ReturnType<typeof rebase>[number]} change */
 function changeItem({ field, value, isEdited }) {
-  const text = [value].flat().map(item => fieldValueLabel(field, item)).join(', ');
-  return h('li', rich('form.fieldChanged', { field: label('field', field), value: h('bdi', text) }),
-    isEdited && [' ', t('form.ownValueKept')]);
+  const text = [value]
+    .flat()
+    .map(item => fieldValueLabel(field, item))
+    .join(', ');
+  return h(
+    'li',
+    rich('form.fieldChanged', { field: label('field', field), value: h('bdi', text) }),
+    isEdited && [' ', t('form.ownValueKept')],
+  );
 }
 
 /**
@@ -118,10 +144,19 @@ function renderForm(main, draft, onDiscard, onConflict) {
   const hint = h('p', { class: 'hint' });
   // Only this button and Ctrl+Enter send. Enter in the title field must not publish.
   const button = h('button', { type: 'button', class: 'primary send', onclick: send });
-  const form = h('form', { class: 'publish', onsubmit: event => event.preventDefault() },
-    h('div', { class: 'fields' },
-      h('div', { class: 'top' }, h('h1', formTitle(id)), h('span', { class: 'grow' }),
-        h('button', { type: 'button', class: 'quiet', onclick: onDiscard }, t('form.discard'))),
+  const form = h(
+    'form',
+    { class: 'publish', onsubmit: event => event.preventDefault() },
+    h(
+      'div',
+      { class: 'fields' },
+      h(
+        'div',
+        { class: 'top' },
+        h('h1', formTitle(id)),
+        h('span', { class: 'grow' }),
+        h('button', { type: 'button', class: 'quiet', onclick: onDiscard }, t('form.discard')),
+      ),
       banner,
       notice,
       !id && realms.length > 1 && radios('exercise', t('field.exercise'), realms, realmLabel),
@@ -134,15 +169,20 @@ function renderForm(main, draft, onDiscard, onConflict) {
       textArea('instruction', t('field.instruction'), 2),
       textArea('body', t('field.body'), 9),
       checkboxes('actions', t('field.actions'), ACTIONS, VALUE_LABELS.actions),
-      h('details', { open: OPTIONAL_FIELDS.some(field => values[field]?.length) },
+      h(
+        'details',
+        { open: OPTIONAL_FIELDS.some(field => values[field]?.length) },
         h('summary', t('form.moreOptions')),
         radios('urgency', t('field.urgency'), URGENCIES, VALUE_LABELS.urgency),
         radios('certainty', t('field.certainty'), CERTAINTIES, VALUE_LABELS.certainty),
         list('countries', t('field.countries'), t('form.countriesExample'), code => code.toUpperCase()),
         list('vulnerabilities', t('field.vulnerabilities'), t('form.vulnerabilitiesExample')),
         text('lang', t('field.lang'), { placeholder: t('form.languageExample') }),
-        time('expires', t('form.expiresUtc')))),
-    h('div', { class: 'side' }, h('div', recipients, button, problem, hint)));
+        time('expires', t('form.expiresUtc')),
+      ),
+    ),
+    h('div', { class: 'side' }, h('div', recipients, button, problem, hint)),
+  );
   setChildren(main, form);
 
   /** Returns the first reason why the draft cannot be sent, or null. */
@@ -177,8 +217,10 @@ function renderForm(main, draft, onDiscard, onConflict) {
     form.dataset.label = strictestTlp([values.tlp ?? 'amber+strict', draft.base.tlp]);
     form.classList.toggle('exercise', Boolean(values.exercise));
     if (audienceRow) audienceRow.hidden = Boolean(values.exercise);
-    patch(banner, values.exercise
-      && h('p', { class: 'exercise-band' }, rich('form.exerciseBanner', { name: values.exercise })));
+    patch(
+      banner,
+      values.exercise && h('p', { class: 'exercise-band' }, rich('form.exerciseBanner', { name: values.exercise })),
+    );
     button.disabled = reason !== null || isSending;
     patch(button, buttonLabel(), kbd('Ctrl Enter'));
     patch(hint, reason);
@@ -186,7 +228,7 @@ function renderForm(main, draft, onDiscard, onConflict) {
 
   async function send() {
     if (readOnlyReason() || validate() || isSending) return;
-    if (!id && values.tlp === 'red' && !await confirmRed(effectiveValues())) return;
+    if (!id && values.tlp === 'red' && !(await confirmRed(effectiveValues()))) return;
     isSending = true;
     showFieldError(form, null);
     setChildren(problem);
@@ -199,7 +241,8 @@ function renderForm(main, draft, onDiscard, onConflict) {
     } catch (error) {
       isSending = false;
       preview();
-      if (error instanceof ApiError && error.current && 'severity' in error.current) onConflict(error.current, error.etag);
+      if (error instanceof ApiError && error.current && 'severity' in error.current)
+        onConflict(error.current, error.etag);
       else if (error instanceof NetworkError) setChildren(problem, t('form.noResponse'));
       else if (!(error instanceof ApiError && showFieldError(form, error))) setChildren(problem, messageOf(error));
     }
@@ -224,8 +267,14 @@ function renderForm(main, draft, onDiscard, onConflict) {
   async function checkVersion(id) {
     const { data, etag } = await request('GET', '/alerts/{id}', { id });
     if (etag === draft.etag) return;
-    showNotice(h('p', h('b', t('form.stale')), ' ',
-      h('button', { type: 'button', onclick: () => onConflict(data, etag) }, t('form.showChanges'))));
+    showNotice(
+      h(
+        'p',
+        h('b', t('form.stale')),
+        ' ',
+        h('button', { type: 'button', onclick: () => onConflict(data, etag) }, t('form.showChanges')),
+      ),
+    );
   }
 
   /** @param {...Child} children */

@@ -33,15 +33,35 @@ const SHORTCUTS = [
  */
 export function openHelp(hasShortcuts, onToggle) {
   openDialog({ class: 'help', 'aria-label': t('help.title') }, [
-    h('div', h('h2', t('help.shortcuts')),
-      h('table', h('tbody', SHORTCUTS.map(([keys, text]) => h('tr', h('td', keys.map(kbd)), h('td', text))))),
-      h('label', { class: 'check' },
+    h(
+      'div',
+      h('h2', t('help.shortcuts')),
+      h(
+        'table',
+        h(
+          'tbody',
+          SHORTCUTS.map(([keys, text]) => h('tr', h('td', keys.map(kbd)), h('td', text))),
+        ),
+      ),
+      h(
+        'label',
+        { class: 'check' },
         h('input', { type: 'checkbox', checked: hasShortcuts, onchange: event => onToggle(event.target.checked) }),
-        t('help.enableShortcuts'))),
-    h('div', h('h2', t('help.legend')), h('p', t('help.shapes')),
-      h('ul', { class: 'marks' }, MEMBER_STATUSES.map(status => h('li', statusIcon(status), statusLabel(status))),
+        t('help.enableShortcuts'),
+      ),
+    ),
+    h(
+      'div',
+      h('h2', t('help.legend')),
+      h('p', t('help.shapes')),
+      h(
+        'ul',
+        { class: 'marks' },
+        MEMBER_STATUSES.map(status => h('li', statusIcon(status), statusLabel(status))),
         h('li', h('span', { class: 'hatch swatch' }), t('help.unreachable')),
-        SEVERITIES.map(severity => h('li', severityIcon(severity), label('severity', severity))))),
+        SEVERITIES.map(severity => h('li', severityIcon(severity), label('severity', severity))),
+      ),
+    ),
     h('form', { method: 'dialog' }, h('button', t('common.close'))),
   ]);
 }

@@ -36,16 +36,21 @@ export const t = (key, params = {}) => interpolate(template(key, params), params
  * @param {MessageKey} key
  * @param {Record<string, Child>} [params]
  */
-export const rich = (key, params = {}) => template(key, params).split(/<\/?b>/)
-  .map((text, index) => (index % 2 ? h('b', interpolate(text, params)) : interpolate(text, params)));
+export const rich = (key, params = {}) =>
+  template(key, params)
+    .split(/<\/?b>/)
+    .map((text, index) => (index % 2 ? h('b', interpolate(text, params)) : interpolate(text, params)));
 
 /**
  * Returns the label of an enum value. A value from a newer node has no label and is shown as words.
  * @param {string} group
  * @param {string | null | undefined} value
  */
-export const label = (group, value) => /** @type {string | undefined} */ (catalogue[`${group}.${value}`])
-  ?? String(value ?? '').replaceAll(/[-_]/g, ' ').replace(/^./, letter => letter.toUpperCase());
+export const label = (group, value) =>
+  /** @type {string | undefined} */ (catalogue[`${group}.${value}`]) ??
+  String(value ?? '')
+    .replaceAll(/[-_]/g, ' ')
+    .replace(/^./, letter => letter.toUpperCase());
 
 /**
  * @param {string} key
@@ -58,7 +63,7 @@ function template(key, { count }) {
     console.error(`missing message: ${key}`);
     return key;
   }
-  return typeof message === 'string' ? message : message[pluralRules.select(Number(count))] ?? message.other;
+  return typeof message === 'string' ? message : (message[pluralRules.select(Number(count))] ?? message.other);
 }
 
 /**
@@ -69,6 +74,8 @@ function interpolate(text, params) {
   /** @param {Child} value */
   const format = value => (typeof value === 'number' ? formatNumber(value) : value);
   // Splitting on a capture group puts the placeholder names at the odd indexes.
-  return text.split(/\{(\w+)\}/).map((part, index) => (index % 2 ? format(params[part]) : part))
+  return text
+    .split(/\{(\w+)\}/)
+    .map((part, index) => (index % 2 ? format(params[part]) : part))
     .filter(part => part !== '');
 }

@@ -9,8 +9,9 @@ import { label, t } from './i18n.js';
  */
 export function severityIcon(severity) {
   const level = ['minor', 'moderate', 'severe', 'extreme'].indexOf(severity) + 1;
-  const bars = [0, 1, 2, 3].map(n => svg('rect',
-    { x: 1 + n * 4, y: 10 - n * 3, width: 3, height: 4 + n * 3, rx: .6, class: n < level ? 'on' : 'off' }));
+  const bars = [0, 1, 2, 3].map(n =>
+    svg('rect', { x: 1 + n * 4, y: 10 - n * 3, width: 3, height: 4 + n * 3, rx: 0.6, class: n < level ? 'on' : 'off' }),
+  );
   return svg('svg', { class: `severity ${severity}`, viewBox: '0 0 17 15', 'aria-hidden': 'true' }, bars);
 }
 
@@ -30,9 +31,17 @@ export const tlpBadge = tlp => h('span', { class: 'tlp', 'data-tlp': tlp }, tlpT
  * Renders a padlock and the codes of the members that can decrypt the alert.
  * @param {string[]} audience
  */
-export const sealedBadge = audience => h('b', { class: 'tag sealed' },
-  svg('svg', { viewBox: '0 0 16 16', role: 'img', 'aria-label': t('tag.sealed') },
-    svg('path', { d: 'M3.5 7.5h9v6h-9zM5.5 7.5V5a2.5 2.5 0 0 1 5 0v2.5' })), audience.join(' '));
+export const sealedBadge = audience =>
+  h(
+    'b',
+    { class: 'tag sealed' },
+    svg(
+      'svg',
+      { viewBox: '0 0 16 16', role: 'img', 'aria-label': t('tag.sealed') },
+      svg('path', { d: 'M3.5 7.5h9v6h-9zM5.5 7.5V5a2.5 2.5 0 0 1 5 0v2.5' }),
+    ),
+    audience.join(' '),
+  );
 
 // Circles show delivery status. Squares show the member's own assessment.
 const ring = () => svg('circle', { cx: 8, cy: 8, r: 5.5 });
@@ -47,9 +56,11 @@ const STATUS_SHAPES = {
   acknowledged: () => [ring(), path('M5.4 8.2l1.9 1.9 3.4-3.9')],
   published: () => [svg('circle', { cx: 8, cy: 8, r: 4, class: 'solid' })],
   investigating: () => [box(), path('M6.2 6.6c.1-2.1 3.7-2 3.6 0 0 1.2-1.7 1.3-1.7 2.6M8.05 11.1v.1')],
-  affected: () => [svg('rect', { x: 1.8, y: 1.8, width: 12.4, height: 12.4, rx: 2.4, class: 'solid' }),
-    svg('path', { class: 'cut', d: 'M8 4.7v4.1M8 11.2v.1' })],
-  contained: () => [box(), svg('rect', { x: 5.5, y: 5.5, width: 5, height: 5, rx: .8, class: 'solid' })],
+  affected: () => [
+    svg('rect', { x: 1.8, y: 1.8, width: 12.4, height: 12.4, rx: 2.4, class: 'solid' }),
+    svg('path', { class: 'cut', d: 'M8 4.7v4.1M8 11.2v.1' }),
+  ],
+  contained: () => [box(), svg('rect', { x: 5.5, y: 5.5, width: 5, height: 5, rx: 0.8, class: 'solid' })],
   recovered: () => [box(), path('M5.3 8.2l1.9 1.9 3.5-4')],
   outside: () => [path('M6.5 8h3')],
   'not-affected': () => [box(), path('M5.5 8h5')],
@@ -57,8 +68,8 @@ const STATUS_SHAPES = {
 export const MEMBER_STATUSES = Object.keys(STATUS_SHAPES);
 
 /** @param {string} status */
-export const statusIcon = status => svg('svg',
-  { class: `status ${status}`, viewBox: '0 0 16 16', 'aria-hidden': 'true' }, STATUS_SHAPES[status]());
+export const statusIcon = status =>
+  svg('svg', { class: `status ${status}`, viewBox: '0 0 16 16', 'aria-hidden': 'true' }, STATUS_SHAPES[status]());
 
 /** @param {string} status */
 export const statusLabel = status => label('memberStatus', status);
@@ -73,4 +84,5 @@ export const displayStatus = ({ mark, assessment }) => (assessment && assessment
  * Renders a status icon with its label.
  * @param {string} status
  */
-export const statusBadge = status => h('span', { class: 'labelled' }, statusIcon(status), h('span', statusLabel(status)));
+export const statusBadge = status =>
+  h('span', { class: 'labelled' }, statusIcon(status), h('span', statusLabel(status)));

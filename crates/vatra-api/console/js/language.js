@@ -7,7 +7,11 @@ const primarySubtag = tag => tag.toLowerCase().split('-')[0];
 
 /** @param {string} tag */
 export function languageName(tag) {
-  try { return new Intl.DisplayNames(LOCALE, { type: 'language' }).of(tag) ?? tag; } catch { return tag; }
+  try {
+    return new Intl.DisplayNames(LOCALE, { type: 'language' }).of(tag) ?? tag;
+  } catch {
+    return tag;
+  }
 }
 
 /**
@@ -21,8 +25,14 @@ export function textOf({ title, body, lang, translations = {} }) {
   for (const preferred of navigator.languages.map(primarySubtag)) {
     if (primarySubtag(lang) === preferred) return original;
     const tag = Object.keys(translations).find(other => primarySubtag(other) === preferred);
-    if (tag) return { title: translations[tag].title, body: translations[tag].body ?? body, lang: tag,
-      isTranslated: true, isForeign: false };
+    if (tag)
+      return {
+        title: translations[tag].title,
+        body: translations[tag].body ?? body,
+        lang: tag,
+        isTranslated: true,
+        isForeign: false,
+      };
   }
   return { ...original, isForeign: true };
 }

@@ -30,10 +30,20 @@ const needsStream = () => isLeader || !document.hidden;
 
 /** @param {AbortSignal} signal */
 function requestLeadership(signal) {
-  navigator.locks?.request('vatra.watch', { signal }, () => new Promise(resolve => {
-    isLeader = true;
-    signal.addEventListener('abort', () => { isLeader = false; resolve(null); });
-  })).catch(() => null);
+  navigator.locks
+    ?.request(
+      'vatra.watch',
+      { signal },
+      () =>
+        new Promise(resolve => {
+          isLeader = true;
+          signal.addEventListener('abort', () => {
+            isLeader = false;
+            resolve(null);
+          });
+        }),
+    )
+    .catch(() => null);
 }
 
 /**
@@ -42,18 +52,28 @@ function requestLeadership(signal) {
  */
 function untilHidden(signal) {
   const hidden = new AbortController();
-  const check = () => setTimeout(() => { if (!needsStream()) hidden.abort(); }, HIDDEN_GRACE_MS);
+  const check = () =>
+    setTimeout(() => {
+      if (!needsStream()) hidden.abort();
+    }, HIDDEN_GRACE_MS);
   document.addEventListener('visibilitychange', check, { signal: AbortSignal.any([signal, hidden.signal]) });
   check();
   return hidden.signal;
 }
 
 /** @param {number} milliseconds */
-const sleep = milliseconds => new Promise(resolve => { setTimeout(resolve, milliseconds); });
+const sleep = milliseconds =>
+  new Promise(resolve => {
+    setTimeout(resolve, milliseconds);
+  });
 
 /** Loads the data that all views need, and keeps it up to date until `stop` is called. */
 export async function start() {
-  const [me, status, charter] = await Promise.all([request('GET', '/me'), request('GET', '/status'), request('GET', '/charter')]);
+  const [me, status, charter] = await Promise.all([
+    request('GET', '/me'),
+    request('GET', '/status'),
+    request('GET', '/charter'),
+  ]);
   [state.me, state.status, state.charter, state.offlineSince] = [me.data, status.data, charter.data, null];
   running = new AbortController();
   requestLeadership(running.signal);
@@ -82,13 +102,18 @@ export async function refreshStatus() {
     [state.status, state.offlineSince] = [data, null];
     if (data.charter_epoch !== state.charter.epoch) {
       state.charter = (await request('GET', '/charter')).data;
-      emit(changes => { changes.isCharter = true; });
+      emit(changes => {
+        changes.isCharter = true;
+      });
     }
   } catch (error) {
     if (!(error instanceof NetworkError || error instanceof ApiError)) throw error;
-    if (error instanceof NetworkError && performance.now() - lastEventAt > ONLINE_GRACE_MS) state.offlineSince ??= now();
+    if (error instanceof NetworkError && performance.now() - lastEventAt > ONLINE_GRACE_MS)
+      state.offlineSince ??= now();
   }
-  emit(changes => { changes.isStatus = true; });
+  emit(changes => {
+    changes.isStatus = true;
+  });
 }
 
 /** @param {AbortSignal} signal */
@@ -96,12 +121,20 @@ async function followStream(signal) {
   /** @type {string | null} */
   let cursor = null;
   while (!signal.aborted) {
-    if (!needsStream()) { await sleep(RETRY_MS / 4); continue; }
+    if (!needsStream()) {
+      await sleep(RETRY_MS / 4);
+      continue;
+    }
     let hasTimedOut = true;
     const hidden = untilHidden(signal);
     try {
       /** @type {QueryOf<'GET', '/stream.ndjson'>} */
-      const query = { from: cursor === null ? 'now' : undefined, cursor: cursor ?? undefined, status_changes: true, realm: REALMS };
+      const query = {
+        from: cursor === null ? 'now' : undefined,
+        cursor: cursor ?? undefined,
+        status_changes: true,
+        realm: REALMS,
+      };
       for await (const event of streamEvents(query, AbortSignal.any([signal, hidden]))) {
         if (signal.aborted) return;
         // Load the snapshot after the stream has opened, so that no change is missed between the two.
@@ -135,7 +168,9 @@ async function loadBoard(signal) {
     for (const item of page) alerts.set(item.id, withDefaults(item));
     // Show the first page while the others load.
     if (!state.isLoaded) state.alerts = alerts;
-    emit(changes => { changes.isReloaded = true; });
+    emit(changes => {
+      changes.isReloaded = true;
+    });
   }
   if (signal.aborted) return;
   Object.assign(state, { alerts, isLoaded: true });
@@ -151,26 +186,37 @@ async function loadContacts(signal) {
   const contacts = await fetchAll('/contacts', { query: { status: 'active' } });
   if (signal.aborted) return;
   state.contacts = new Map(contacts.map(contact => [contact.id, contact]));
-  emit(changes => { changes.isContacts = true; });
+  emit(changes => {
+    changes.isContacts = true;
+  });
 }
 
 /** Reloads the alert assignments of this site. */
 export async function loadClaims() {
   const { items } = (await request('GET', '/claims')).data;
   const claims = new Map(items.map(claim => [claim.alert, claim]));
-  const changed = [...claims.keys(), ...state.claims.keys()]
-    .filter(id => claims.get(id)?.token !== state.claims.get(id)?.token);
+  const changed = [...claims.keys(), ...state.claims.keys()].filter(
+    id => claims.get(id)?.token !== state.claims.get(id)?.token,
+  );
   state.claims = claims;
-  emit(changes => { for (const id of changed) changes.alerts.add(id); });
+  emit(changes => {
+    for (const id of changed) changes.alerts.add(id);
+  });
 }
 
 /** @param {Api<'Event'>} event */
 function applyEvent({ type, subject, data, recordedtime }) {
   if (type === 'vatra.status.changed') refreshStatus();
-  else if (type === 'vatra.reach.changed') { refreshMarksSoon(); emit(changes => { changes.isReach = true; }); }
-  else if (type === 'vatra.claims.changed') loadClaims().catch(() => null);
-  else if (subject && /^vatra\.(exercise\.)?alert\./.test(type)) applyAlert(subject, /** @type {ReceivedAlert} */ (data), recordedtime ?? undefined);
-  else if (subject && type.startsWith('vatra.contact.')) applyContact(subject, /** @type {Api<'StoredContactView'>} */ (data));
+  else if (type === 'vatra.reach.changed') {
+    refreshMarksSoon();
+    emit(changes => {
+      changes.isReach = true;
+    });
+  } else if (type === 'vatra.claims.changed') loadClaims().catch(() => null);
+  else if (subject && /^vatra\.(exercise\.)?alert\./.test(type))
+    applyAlert(subject, /** @type {ReceivedAlert} */ (data), recordedtime ?? undefined);
+  else if (subject && type.startsWith('vatra.contact.'))
+    applyContact(subject, /** @type {Api<'StoredContactView'>} */ (data));
 }
 
 /**
@@ -183,18 +229,27 @@ function applyAlert(id, data, receivedAt) {
   // For an alert that we may no longer read, the event contains little more than the ID.
   if (data.status === 'active' && !data.expired) {
     const isRaised = before && SEVERITIES.indexOf(data.severity) < SEVERITIES.indexOf(before.severity);
-    state.alerts.set(id, withDefaults({
-      received_at: before?.received_at ?? receivedAt,
-      ...data,
-      members: before?.members ?? {},
-      raised_at: isRaised ? receivedAt : before?.raised_at,
-    }));
+    state.alerts.set(
+      id,
+      withDefaults({
+        received_at: before?.received_at ?? receivedAt,
+        ...data,
+        members: before?.members ?? {},
+        raised_at: isRaised ? receivedAt : before?.raised_at,
+      }),
+    );
     const isUrgentNow = before && data.class === 'flash' && (isRaised || before.class !== 'flash');
-    emit(changes => { (before ? changes.alerts : changes.arrived).add(id); if (isUrgentNow) changes.urgent.add(id); });
+    emit(changes => {
+      (before ? changes.alerts : changes.arrived).add(id);
+      if (isUrgentNow) changes.urgent.add(id);
+    });
     refreshMarksSoon();
   } else {
     state.alerts.delete(id);
-    emit(changes => { changes.alerts.add(id); changes.arrived.delete(id); });
+    emit(changes => {
+      changes.alerts.add(id);
+      changes.arrived.delete(id);
+    });
   }
 }
 
@@ -205,7 +260,9 @@ function applyAlert(id, data, receivedAt) {
 function applyContact(id, data) {
   if (data.status === 'active' && !data.expired) state.contacts.set(id, data);
   else state.contacts.delete(id);
-  emit(changes => { changes.isContacts = true; });
+  emit(changes => {
+    changes.isContacts = true;
+  });
 }
 
 let isRefreshScheduled = false;
@@ -230,8 +287,11 @@ function refreshMarksSoon() {
 async function refreshMarks() {
   if (!state.me || state.offlineSince) return;
   const reachable = members().filter(member => !isUnreachable(member));
-  const pending = new Set([...state.alerts.values()]
-    .filter(alert => reachable.some(member => progressOf(alert, member).mark === 'missing')).map(alert => alert.id));
+  const pending = new Set(
+    [...state.alerts.values()]
+      .filter(alert => reachable.some(member => progressOf(alert, member).mark === 'missing'))
+      .map(alert => alert.id),
+  );
   if (!pending.size) return;
   for await (const page of fetchPages('/board', { query: { limit: 100, realm: REALMS } })) {
     for (const item of page) {
@@ -239,7 +299,9 @@ async function refreshMarks() {
       const alert = state.alerts.get(item.id);
       if (!alert || JSON.stringify(alert.members) === JSON.stringify(item.members)) continue;
       state.alerts.set(item.id, { ...alert, members: item.members });
-      emit(changes => { changes.alerts.add(item.id); });
+      emit(changes => {
+        changes.alerts.add(item.id);
+      });
     }
     if (!pending.size) return;
   }

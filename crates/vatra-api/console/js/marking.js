@@ -18,7 +18,7 @@ export const isRestricted = ({ tlp, audience }) => Boolean(audience) || !['clear
  * @param {Alert} alert
  */
 export const externalTitle = alert =>
-  (isRestricted(alert) ? t('alert.restrictedTitle', { code: alert.code }) : textOf(alert).title);
+  isRestricted(alert) ? t('alert.restrictedTitle', { code: alert.code }) : textOf(alert).title;
 
 /**
  * Keeps a header and a footer in `main` that are printed on every page. They show the strictest `data-label` attribute

@@ -9,19 +9,33 @@ import { peersOf } from './peers.js';
 import { radar, radarLegend } from './radar.js';
 import { formatAgo, formatSeconds, formatTime } from './time.js';
 
-const COLUMNS = [[t('common.member')], [t('mesh.link')], [t('mesh.transport')],
-  [t('mesh.roundTrip'), 'number-cell'], [t('mesh.linkType')], [t('mesh.since')], [t('mesh.toReceive')], [t('mesh.toSend')]];
+const COLUMNS = [
+  [t('common.member')],
+  [t('mesh.link')],
+  [t('mesh.transport')],
+  [t('mesh.roundTrip'), 'number-cell'],
+  [t('mesh.linkType')],
+  [t('mesh.since')],
+  [t('mesh.toReceive')],
+  [t('mesh.toSend')],
+];
 
 function summary() {
   const others = otherMembers();
   const reachable = others.filter(member => !isUnreachable(member)).length;
   const { name, store, digest } = state.status;
-  return h('p', { class: 'sum' },
+  return h(
+    'p',
+    { class: 'sum' },
     rich('mesh.summary', { reachable, total: others.length, node: name }),
-    h('span', { title: t('mesh.fingerprint', { hash: state.charter.hash }) },
-      t('mesh.charter', { epoch: state.charter.epoch })),
+    h(
+      'span',
+      { title: t('mesh.fingerprint', { hash: state.charter.hash }) },
+      t('mesh.charter', { epoch: state.charter.epoch }),
+    ),
     h('span', t('mesh.store', { state: label('storeState', store.state) })),
-    h('span', { title: t('mesh.digestTooltip') }, rich('mesh.digest', { digest: h('code', digest.slice(0, 8)) })));
+    h('span', { title: t('mesh.digestTooltip') }, rich('mesh.digest', { digest: h('code', digest.slice(0, 8)) })),
+  );
 }
 
 /** @param {Peer} peer */
@@ -39,8 +53,10 @@ function linkLabel(peer) {
  */
 function backlog(entries, eta) {
   if (!entries) return h('span', { class: 'none' }, entries === 0 ? '0' : t('mesh.unknown'));
-  return [h('b', formatNumber(entries)),
-    h('small', ' ', eta ? t('mesh.eta', { duration: formatSeconds(eta) }) : t('mesh.queued'))];
+  return [
+    h('b', formatNumber(entries)),
+    h('small', ' ', eta ? t('mesh.eta', { duration: formatSeconds(eta) }) : t('mesh.queued')),
+  ];
 }
 
 /** @param {Peer} peer */
@@ -48,16 +64,22 @@ function peerRow(peer) {
   const { isUnreachable: isOff, rtt, behind } = peer;
   const milliseconds = rtt === null ? null : rtt < 10 ? Math.round(rtt * 10) / 10 : Math.round(rtt);
   const cost = peer.cost ? label('linkCost', peer.cost) : '–';
-  return h('tr', { 'data-peer': peer.id, class: isOff && 'off' },
+  return h(
+    'tr',
+    { 'data-peer': peer.id, class: isOff && 'off' },
     h('th', { scope: 'row' }, h('b', peer.label), peer.name !== peer.label && peer.name),
-    h('td', { class: isOff && 'strong', title: peer.reason },
-      peer.isCut ? t('mesh.duringDrill', { state: linkLabel(peer) }) : linkLabel(peer)),
+    h(
+      'td',
+      { class: isOff && 'strong', title: peer.reason },
+      peer.isCut ? t('mesh.duringDrill', { state: linkLabel(peer) }) : linkLabel(peer),
+    ),
     h('td', peer.transports.map(transport => label('transport', transport)).join(', ') || '–'),
     h('td', { class: 'number-cell' }, milliseconds === null ? '–' : t('duration.milliseconds', { milliseconds })),
     h('td', peer.cost === 'metered' ? h('b', cost) : cost),
     h('td', formatTime(peer.since)),
     h('td', isOff ? backlog(null) : backlog(behind.entries, behind.eta_seconds)),
-    h('td', isOff ? backlog(peer.lacks || null) : backlog(peer.lacks)));
+    h('td', isOff ? backlog(peer.lacks || null) : backlog(peer.lacks)),
+  );
 }
 
 /** @param {Peer[]} peers */
@@ -65,9 +87,18 @@ function table(peers) {
   // List unreachable peers first, then relayed or lagging ones.
   /** @param {Peer} peer */
   const rank = peer => (peer.isUnreachable ? 0 : !peer.isUp || peer.behind.entries ? 1 : 2);
-  return h('table', { class: 'members' },
-    h('thead', h('tr', COLUMNS.map(([name, kind]) => h('th', { scope: 'col', class: kind }, name)))),
-    h('tbody', [...peers].sort((a, b) => rank(a) - rank(b)).map(peerRow)));
+  return h(
+    'table',
+    { class: 'members' },
+    h(
+      'thead',
+      h(
+        'tr',
+        COLUMNS.map(([name, kind]) => h('th', { scope: 'col', class: kind }, name)),
+      ),
+    ),
+    h('tbody', [...peers].sort((a, b) => rank(a) - rank(b)).map(peerRow)),
+  );
 }
 
 /** @param {(Api<'Issue'> & Partial<Pick<Api<'Finding'>, 'remedy'>>)[]} findings */
@@ -75,11 +106,20 @@ function issues(findings) {
   /** @param {string} text */
   const sentence = text => inlineCode(text.replace(/^./, letter => letter.toUpperCase()));
   /** @param {(typeof findings)[number]} finding */
-  const item = ({ severity, message, since, remedy }) => h('li', { class: severity },
-    h('p', h('b', sentence(message)), since && h('small', ' ', formatAgo(since))), remedy && h('p', sentence(remedy)));
-  return h('section', { class: 'issues' }, h('h2', t('mesh.problems')),
+  const item = ({ severity, message, since, remedy }) =>
+    h(
+      'li',
+      { class: severity },
+      h('p', h('b', sentence(message)), since && h('small', ' ', formatAgo(since))),
+      remedy && h('p', sentence(remedy)),
+    );
+  return h(
+    'section',
+    { class: 'issues' },
+    h('h2', t('mesh.problems')),
     findings.length ? h('ol', findings.map(item)) : h('p', t('mesh.noProblems')),
-    !hasRole('operator') && h('p', { class: 'hint' }, t('mesh.remediesHidden')));
+    !hasRole('operator') && h('p', { class: 'hint' }, t('mesh.remediesHidden')),
+  );
 }
 
 /**
@@ -114,7 +154,10 @@ export function openMesh(main) {
     map.firstElementChild?.classList.toggle('lit', id !== undefined);
     for (const item of page.querySelectorAll('[data-peer], [data-ends]')) {
       const ids = (item.getAttribute('data-peer') ?? item.getAttribute('data-ends') ?? '').split(' ');
-      item.classList.toggle('on', ids.some(other => other === id));
+      item.classList.toggle(
+        'on',
+        ids.some(other => other === id),
+      );
     }
   }
   page.addEventListener('pointerover', event => highlight(closestTo(event, '[data-peer]')?.dataset.peer));
@@ -123,8 +166,17 @@ export function openMesh(main) {
   return {
     title: t('mesh.title'),
     tab: '#/mesh',
-    update: changes => { if (changes.isStatus) load(); },
-    keys: { d: () => /** @type {HTMLElement | null} */ (page.querySelector('form.drill:not([hidden]) input, section.drill button'))?.focus() },
-    close: () => { isClosed = true; },
+    update: changes => {
+      if (changes.isStatus) load();
+    },
+    keys: {
+      d: () =>
+        /** @type {HTMLElement | null} */ (
+          page.querySelector('form.drill:not([hidden]) input, section.drill button')
+        )?.focus(),
+    },
+    close: () => {
+      isClosed = true;
+    },
   };
 }

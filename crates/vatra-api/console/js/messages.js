@@ -39,9 +39,11 @@ export const MESSAGES = {
   'login.pageTitle': 'Sign in · Vatra',
   'login.token': 'API token',
   'login.submit': 'Sign in',
-  'login.help': 'The token is stored in this tab only. Sign out before you leave. To sign in without a token, run {command}.',
+  'login.help':
+    'The token is stored in this tab only. Sign out before you leave. To sign in without a token, run {command}.',
   'login.invalidToken': 'Invalid token.',
-  'login.invalidLink': 'This sign-in link has expired or was already used. Run “vatra console” again, or enter a token.',
+  'login.invalidLink':
+    'This sign-in link has expired or was already used. Run “vatra console” again, or enter a token.',
   'login.expired': 'Your session has ended. Sign in again. Your drafts are saved.',
 
   // Request errors, and reasons why writing is not possible
@@ -79,7 +81,10 @@ export const MESSAGES = {
   // Status bar
   'statusBar.label': 'Mesh status',
   'statusBar.starting': 'Starting',
-  'statusBar.reachable': { one: '{reachable} of {count} member reachable', other: '{reachable} of {count} members reachable' },
+  'statusBar.reachable': {
+    one: '{reachable} of {count} member reachable',
+    other: '{reachable} of {count} members reachable',
+  },
   'statusBar.unacknowledged': '<b>Unacknowledged alert ({severity})</b>, received {ago}',
   'statusBar.moreAlerts': '{count} more',
   'statusBar.escalate': 'Overdue: call <b>{contact}</b>',
@@ -91,7 +96,8 @@ export const MESSAGES = {
   'statusBar.readOnlyWithReason': '<b>Read-only:</b> {reason}. You cannot publish on this node.',
   'statusBar.isolated': '<b>{node} is isolated.</b>',
   'statusBar.isolatedSince': '<b>{node} is isolated</b> since {time}.',
-  'statusBar.isolatedAdvice': 'You can still publish and respond. Changes are sent when a link returns. Report urgent alerts by phone.',
+  'statusBar.isolatedAdvice':
+    'You can still publish and respond. Changes are sent when a link returns. Report urgent alerts by phone.',
   'statusBar.manyUnreachable': {
     one: '<b>{count} member</b> unreachable: {members}. See the roster for phone numbers.',
     other: '<b>{count} members</b> unreachable: {members}. See the roster for phone numbers.',
@@ -110,7 +116,8 @@ export const MESSAGES = {
     one: 'Syncing from <b>{member}</b>: {count} entry left, about {duration}',
     other: 'Syncing from <b>{member}</b>: {count} entries left, about {duration}',
   },
-  'statusBar.offline': '<b>{node} has not responded</b> since {time}. This page may be out of date. Reconnecting… Use another node or the printed roster.',
+  'statusBar.offline':
+    '<b>{node} has not responded</b> since {time}. This page may be out of date. Reconnecting… Use another node or the printed roster.',
 
   // Alarms and desktop notifications
   'alarms.title': 'Alarm settings for this browser',
@@ -171,7 +178,8 @@ export const MESSAGES = {
   'alert.notFound': 'Alert not found. It is not on this node, or you do not have permission to read it.',
   'alert.backToBoard': 'Back to board',
   'alert.exerciseSeverity': '{severity} (exercise)',
-  'alert.exerciseBanner': '<b>EXERCISE EXERCISE EXERCISE</b> {name}. Nothing on this page is real. Do not act on it outside the exercise.',
+  'alert.exerciseBanner':
+    '<b>EXERCISE EXERCISE EXERCISE</b> {name}. Nothing on this page is real. Do not act on it outside the exercise.',
   'alert.origin': '{kind} from {member}',
   'alert.issued': '{time}, {ago}',
   'alert.onset': 'Started {time}',
@@ -203,7 +211,8 @@ export const MESSAGES = {
   'alert.ownerObserver': '{member} is now an observer and can no longer update this alert.',
   'alert.forked': 'The publishing node sent contradictory versions. Verify this alert by phone.',
   'alert.newerFormat': 'Part of this alert cannot be shown. It requires a newer version of Vatra.',
-  'alert.statusConflict': 'This alert was ended and edited at the same time. It stays active until an editor resolves the conflict.',
+  'alert.statusConflict':
+    'This alert was ended and edited at the same time. It stays active until an editor resolves the conflict.',
   'alert.formerRecipients': 'The previous version was already delivered to {members}.',
   'alert.unacknowledged': 'Unacknowledged.',
   'alert.acknowledgeHint': 'Press {keys} to acknowledge.',
@@ -246,7 +255,8 @@ export const MESSAGES = {
   // Conflicts
   'conflicts.label': 'Conflicts',
   'conflicts.title': { one: 'Conflict in {count} field', other: 'Conflicts in {count} fields' },
-  'conflicts.chooseHint': 'These values were written concurrently. Choose one to keep. The others remain in the history.',
+  'conflicts.chooseHint':
+    'These values were written concurrently. Choose one to keep. The others remain in the history.',
   'conflicts.readOnlyHint': 'These values were written concurrently. Only {members} can resolve the conflict.',
   'conflicts.use': 'Use this value',
   'conflicts.useLabel': 'Use this value for {field}: {value}',
@@ -315,7 +325,8 @@ export const MESSAGES = {
   'form.sending': 'Sending…',
   'form.published': 'Alert published. Delivery has started.',
   'form.updated': 'Alert updated. Delivery has started.',
-  'form.noResponse': 'The node is not responding, and the alert may not have been saved. Send it again: this does not create a duplicate.',
+  'form.noResponse':
+    'The node is not responding, and the alert may not have been saved. Send it again: this does not create a duplicate.',
   'form.editForbidden': 'Only the editors of this alert can change it. You can add a response instead.',
   'form.stale': 'This alert was changed while you were editing.',
   'form.showChanges': 'Show changes',
@@ -326,7 +337,10 @@ export const MESSAGES = {
   // Recipients
   'recipients.title': 'Recipients',
   'recipients.all': { one: '<b>{count}</b> other member', other: '<b>All</b> {count} other members' },
-  'recipients.some': { one: '<b>{selected}</b> of {count} other member', other: '<b>{selected}</b> of {count} other members' },
+  'recipients.some': {
+    one: '<b>{selected}</b> of {count} other member',
+    other: '<b>{selected}</b> of {count} other members',
+  },
   'recipients.selectTlp': 'Select a TLP label to define how the alert may be shared.',
   'recipients.readableBy': 'Readable by {members}',
   'recipients.othersRelay': 'Other members relay it encrypted.',
@@ -612,7 +626,8 @@ export const MESSAGES = {
 
   'tlpDescription.clear': 'Recipients may share this without restriction, including in public.',
   'tlpDescription.green': 'Recipients may share this within their community, but not in public.',
-  'tlpDescription.amber': 'Recipients may share this within their organisation and with its clients, on a need-to-know basis.',
+  'tlpDescription.amber':
+    'Recipients may share this within their organisation and with its clients, on a need-to-know basis.',
   'tlpDescription.amber+strict': 'Recipients may share this within their organisation only.',
   'tlpDescription.red': 'For the recipients only. No further sharing.',
 

@@ -18,20 +18,36 @@ function minimum(values) {
  */
 export function peersOf(mesh) {
   const self = state.status.node;
-  const siblings = connectionOf(ownMember()).nodes.filter(node => node.node !== self)
-    .map(node => ({ ...node, id: node.name, label: ownMember(), isObserver: false, keys: [node.node], behind: { entries: 0 } }));
+  const siblings = connectionOf(ownMember())
+    .nodes.filter(node => node.node !== self)
+    .map(node => ({
+      ...node,
+      id: node.name,
+      label: ownMember(),
+      isObserver: false,
+      keys: [node.node],
+      behind: { entries: 0 },
+    }));
   const others = otherMembers().map(member => ({
-    ...connectionOf(member), id: member, label: member, name: nameOf(member), isObserver: isObserver(member),
+    ...connectionOf(member),
+    id: member,
+    label: member,
+    name: nameOf(member),
+    isObserver: isObserver(member),
     keys: connectionOf(member).nodes.map(node => node.node),
   }));
   /** @type {Peer[]} */
   const peers = [...siblings, ...others].map(peer => {
     const up = state.status.links.filter(link => link.state === 'up' && peer.keys.includes(link.node));
     const rtt = minimum(up.map(link => link.rtt_ms));
-    const ownLink = mesh.links.find(({ from, to }) => (from === self && peer.keys.includes(to)) || (to === self && peer.keys.includes(from)));
+    const ownLink = mesh.links.find(
+      ({ from, to }) => (from === self && peer.keys.includes(to)) || (to === self && peer.keys.includes(from)),
+    );
     return {
       ...peer,
-      isCut: state.status.cuts.some(({ members: cut }) => cut.includes(peer.id) || (!cut.length && peer.label !== ownMember())),
+      isCut: state.status.cuts.some(
+        ({ members: cut }) => cut.includes(peer.id) || (!cut.length && peer.label !== ownMember()),
+      ),
       isUp: up.length > 0,
       isUnreachable: peer.reachability === 'unreachable',
       rtt,
@@ -67,8 +83,8 @@ export function peersOf(mesh) {
   while (reached.length) {
     for (const peer of rest) {
       peer.relays = reached.filter(relay => linkOf(peer, relay));
-      if (peer.relays.length) peer.distance = peer.relays[0].distance + (linkOf(peer, peer.relays[0])?.rtt_ms
-        ?? DEFAULT_RTT_MS);
+      if (peer.relays.length)
+        peer.distance = peer.relays[0].distance + (linkOf(peer, peer.relays[0])?.rtt_ms ?? DEFAULT_RTT_MS);
     }
     reached = rest.filter(peer => peer.relays.length);
     rest = rest.filter(peer => !peer.relays.length);

@@ -2,7 +2,11 @@
 
 /** @param {string} name */
 export function getPreference(name) {
-  try { return localStorage.getItem(`vatra.${name}`); } catch { return null; }
+  try {
+    return localStorage.getItem(`vatra.${name}`);
+  } catch {
+    return null;
+  }
 }
 
 /**
@@ -10,5 +14,9 @@ export function getPreference(name) {
  * @param {string} value
  */
 export function setPreference(name, value) {
-  try { localStorage.setItem(`vatra.${name}`, value); } catch { /* Storage is unavailable: the value is not saved. */ }
+  try {
+    localStorage.setItem(`vatra.${name}`, value);
+  } catch {
+    /* Storage is unavailable: the value is not saved. */
+  }
 }

@@ -31,22 +31,43 @@ export function responseForm(id, currentAlert) {
    * @param {string[]} values
    * @param {(value: string) => string} render
    */
-  const select = (name, caption, values, render) => h('select', { name, 'aria-label': caption },
-    h('option', { value: '' }, caption),
-    values.map(value => h('option', { value, selected: draft[name] === value }, render(value))));
+  const select = (name, caption, values, render) =>
+    h(
+      'select',
+      { name, 'aria-label': caption },
+      h('option', { value: '' }, caption),
+      values.map(value => h('option', { value, selected: draft[name] === value }, render(value))),
+    );
   /**
    * @param {keyof Entered} name
    * @param {string} caption
    */
-  const input = (name, caption) => h('input', { name, 'aria-label': caption, placeholder: caption, value: draft[name] });
-  const form = h('form', { class: 'more', onsubmit: send, oninput: () => saveItem(draftKey, enteredValues()) },
-    h('textarea', { name: 'text', rows: 2, 'aria-label': t('field.impact'), placeholder: t('field.impact') }, draft.text),
-    h('p', select('outlook', t('field.outlook'), OUTLOOKS, value => label('outlook', value)),
-      select('assistance', t('field.assistance'), ASSISTANCE, value => label('assistance', value))),
-    input('assistance_text', t('field.assistance_text')), input('note', t('field.note')), problem,
-    h('button', { class: 'primary' }, t('response.send')));
-  const details = h('details', { open: Object.keys(draft).length > 0 },
-    h('summary', t('response.addDetails'), kbd('r')), form);
+  const input = (name, caption) =>
+    h('input', { name, 'aria-label': caption, placeholder: caption, value: draft[name] });
+  const form = h(
+    'form',
+    { class: 'more', onsubmit: send, oninput: () => saveItem(draftKey, enteredValues()) },
+    h(
+      'textarea',
+      { name: 'text', rows: 2, 'aria-label': t('field.impact'), placeholder: t('field.impact') },
+      draft.text,
+    ),
+    h(
+      'p',
+      select('outlook', t('field.outlook'), OUTLOOKS, value => label('outlook', value)),
+      select('assistance', t('field.assistance'), ASSISTANCE, value => label('assistance', value)),
+    ),
+    input('assistance_text', t('field.assistance_text')),
+    input('note', t('field.note')),
+    problem,
+    h('button', { class: 'primary' }, t('response.send')),
+  );
+  const details = h(
+    'details',
+    { open: Object.keys(draft).length > 0 },
+    h('summary', t('response.addDetails'), kbd('r')),
+    form,
+  );
 
   /** @returns {Entered} */
   function enteredValues() {
@@ -60,12 +81,19 @@ export function responseForm(id, currentAlert) {
     if (!alert) return setChildren(problem, t('alert.loading'));
     const { outlook, text, ...rest } = enteredValues();
     // The API replaces `impact` as a whole, so its unchanged parts must be sent again.
-    const impact = { ...alert.responses[ownMember()]?.impact, sectors: alert.sectors, ...(outlook && { outlook }),
-      ...(text && { text }) };
+    const impact = {
+      ...alert.responses[ownMember()]?.impact,
+      sectors: alert.sectors,
+      ...(outlook && { outlook }),
+      ...(text && { text }),
+    };
     setChildren(problem);
     try {
-      await sendResponse(id,
-        { ...(isUnacknowledged(alert) && acknowledgement()), ...rest, ...((outlook || text) && { impact }) });
+      await sendResponse(id, {
+        ...(isUnacknowledged(alert) && acknowledgement()),
+        ...rest,
+        ...((outlook || text) && { impact }),
+      });
     } catch (error) {
       return setChildren(problem, messageOf(error));
     }

@@ -12,9 +12,11 @@ import { formatTime } from './time.js';
  */
 export function membersByImpact(alert) {
   /** @param {string} member */
-  const rank = member => ['affected', 'investigating', 'contained'].indexOf(alert.responses[member]?.assessment ?? '') + 1
-    || 9;
-  return members().filter(member => alert.audience?.includes(member) ?? true).sort((a, b) => rank(a) - rank(b));
+  const rank = member =>
+    ['affected', 'investigating', 'contained'].indexOf(alert.responses[member]?.assessment ?? '') + 1 || 9;
+  return members()
+    .filter(member => alert.audience?.includes(member) ?? true)
+    .sort((a, b) => rank(a) - rank(b));
 }
 
 /**
@@ -34,10 +36,18 @@ function responseDetails(response) {
   const assistance = assistanceLabel(response);
   const sightings = (response.sightings ?? []).reduce((sum, item) => sum + (item.count ?? 1), 0);
   const advisories = (response.advisories ?? []).map(({ title, url }) =>
-    (title ? t('responses.titledAdvisory', { title, url }) : t('responses.advisory', { url })));
-  return [response.impact?.text, response.note, assistance && h('b', assistance),
+    title ? t('responses.titledAdvisory', { title, url }) : t('responses.advisory', { url }),
+  );
+  return [
+    response.impact?.text,
+    response.note,
+    assistance && h('b', assistance),
     sightings > 0 && t('responses.sightings', { count: sightings }),
-    ...advisories, label('agreement', response.agreement)].filter(Boolean).map(text => h('p', text));
+    ...advisories,
+    label('agreement', response.agreement),
+  ]
+    .filter(Boolean)
+    .map(text => h('p', text));
 }
 
 /**
@@ -47,7 +57,7 @@ function responseDetails(response) {
  * @param {string[]} order
  */
 export function responseTable(alert, reach, order) {
-  const marks = reach ? marksOf(reach) : state.alerts.get(alert.id)?.members ?? {};
+  const marks = reach ? marksOf(reach) : (state.alerts.get(alert.id)?.members ?? {});
   /**
    * @param {string} member
    * @param {Api<'ResponseView'> | undefined} response
@@ -59,16 +69,40 @@ export function responseTable(alert, reach, order) {
   /** @param {string} member */
   const row = member => {
     const response = alert.responses[member];
-    return h('tr', { class: isUnreachable(member) && 'off' },
-      h('th', { scope: 'row' }, h('b', member), nameOf(member) !== member && nameOf(member),
-        isObserver(member) && h('small', ' ', t('member.observer'))),
-      h('td', statusBadge(displayStatus(progressOf({ ...alert, members: marks }, member))),
-        response?.impact?.outlook && h('small', label('outlook', response.impact.outlook))),
+    return h(
+      'tr',
+      { class: isUnreachable(member) && 'off' },
+      h(
+        'th',
+        { scope: 'row' },
+        h('b', member),
+        nameOf(member) !== member && nameOf(member),
+        isObserver(member) && h('small', ' ', t('member.observer')),
+      ),
+      h(
+        'td',
+        statusBadge(displayStatus(progressOf({ ...alert, members: marks }, member))),
+        response?.impact?.outlook && h('small', label('outlook', response.impact.outlook)),
+      ),
       h('td', acknowledgement(member, response)),
-      h('td', response && responseDetails(response)));
+      h('td', response && responseDetails(response)),
+    );
   };
   const columns = [t('common.member'), t('responses.status'), t('responses.acknowledged'), t('responses.details')];
-  return h('section', h('table', { class: 'responses' }, h('caption', t('responses.title')),
-    h('thead', h('tr', columns.map(name => h('th', { scope: 'col' }, name)))),
-    h('tbody', order.map(row))));
+  return h(
+    'section',
+    h(
+      'table',
+      { class: 'responses' },
+      h('caption', t('responses.title')),
+      h(
+        'thead',
+        h(
+          'tr',
+          columns.map(name => h('th', { scope: 'col' }, name)),
+        ),
+      ),
+      h('tbody', order.map(row)),
+    ),
+  );
 }

@@ -1,7 +1,17 @@
 // The duty roster: whom to call at each member. Printed, it is the contact sheet for use during an outage.
 
-import state, { bySeverityAndAge, fullNameOf, isUnreachable, members, nameOf, onDuty, otherMembers, ownMember,
-  undeliveredTo, unreachableLabel } from './state.js';
+import state, {
+  bySeverityAndAge,
+  fullNameOf,
+  isUnreachable,
+  members,
+  nameOf,
+  onDuty,
+  otherMembers,
+  ownMember,
+  undeliveredTo,
+  unreachableLabel,
+} from './state.js';
 import { h, kbd, patch, separated, setChildren } from './dom.js';
 import { label, rich, t } from './i18n.js';
 import { tlpBadge } from './icons.js';
@@ -16,8 +26,15 @@ const STALE_MS = 90 * DAY_MS;
 const LISTED_ALERTS_MAX = 4;
 /** If more members than this are unreachable, only those with undelivered alerts get a callout. */
 const CALLOUTS_MAX = 3;
-const COLUMNS = [t('common.member'), t('roster.localTime'), t('roster.onDuty'), t('roster.phone'),
-  t('roster.otherChannels'), t('roster.languages'), t('roster.lastVerified')];
+const COLUMNS = [
+  t('common.member'),
+  t('roster.localTime'),
+  t('roster.onDuty'),
+  t('roster.phone'),
+  t('roster.otherChannels'),
+  t('roster.languages'),
+  t('roster.lastVerified'),
+];
 const PRINT_COLUMNS = [t('sheet.callLog'), t('sheet.undelivered')];
 
 /** @param {string | null} number */
@@ -45,8 +62,10 @@ function localTimeCell({ tz }) {
 function shiftCell(contact, { people: [first, second] }) {
   if (!first) return [h('b', contact.name), h('small', t('roster.noShift'))];
   const time = formatTime(first.to);
-  return [h('b', first.name),
-    h('small', second ? t('roster.shiftWithBackup', { time, name: second.name }) : t('roster.shift', { time }))];
+  return [
+    h('b', first.name),
+    h('small', second ? t('roster.shiftWithBackup', { time, name: second.name }) : t('roster.shift', { time })),
+  ];
 }
 
 /**
@@ -55,8 +74,15 @@ function shiftCell(contact, { people: [first, second] }) {
  */
 const phoneCell = (member, { number, phones }) => [
   h('span', { class: 'number' }, number),
-  h('button', { class: 'quiet', 'aria-label': t('roster.copyLabel', { member: nameOf(member) }),
-    onclick: () => copyNumber(number) }, t('roster.copy')),
+  h(
+    'button',
+    {
+      class: 'quiet',
+      'aria-label': t('roster.copyLabel', { member: nameOf(member) }),
+      onclick: () => copyNumber(number),
+    },
+    t('roster.copy'),
+  ),
   phones[0].comment && h('small', phones[0].comment),
 ];
 
@@ -86,10 +112,15 @@ function channelsCell(contact, { phones }) {
  */
 function verifiedCell(member, { last_verified: verifiedAt }) {
   const age = verifiedAt ? now() - Date.parse(verifiedAt) : Infinity;
-  const text = age === Infinity ? t('roster.neverVerified') : age < DAY_MS ? t('roster.verifiedToday')
-    : t('roster.verifiedDaysAgo', { count: Math.floor(age / DAY_MS) });
+  const text =
+    age === Infinity
+      ? t('roster.neverVerified')
+      : age < DAY_MS
+        ? t('roster.verifiedToday')
+        : t('roster.verifiedDaysAgo', { count: Math.floor(age / DAY_MS) });
   return [
-    isUnreachable(member) ? h('b', { class: 'hatch since' }, unreachableLabel(member))
+    isUnreachable(member)
+      ? h('b', { class: 'hatch since' }, unreachableLabel(member))
       : h('span', member === ownMember() ? t('roster.ownSite') : t('roster.reachable')),
     h('small', { class: age > STALE_MS && 'stale' }, text),
   ];
@@ -106,20 +137,36 @@ function row(member) {
   const duty = onDuty(member);
   const { contact } = duty;
   const team = contact?.team ?? fullNameOf(member).split(', ')[1];
-  const codes = isUnreachable(member) ? undeliveredTo(member).sort(bySeverityAndAge).map(alert => alert.code) : [];
-  return h('tr', { 'data-member': member, 'data-label': duty.tlp, class: isUnreachable(member) && 'off', tabindex: -1 },
+  const codes = isUnreachable(member)
+    ? undeliveredTo(member)
+        .sort(bySeverityAndAge)
+        .map(alert => alert.code)
+    : [];
+  return h(
+    'tr',
+    { 'data-member': member, 'data-label': duty.tlp, class: isUnreachable(member) && 'off', tabindex: -1 },
     h('th', { scope: 'row' }, h('b', member), h('span', nameOf(member) !== member && nameOf(member), h('small', team))),
-    contact ? [
-      h('td', { class: 'local-time' }, localTimeCell(contact)),
-      h('td', restriction(duty), shiftCell(contact, duty)),
-      h('td', { class: 'phone' }, phoneCell(member, duty)),
-      h('td', { class: 'channels' }, channelsCell(contact, duty)),
-      h('td', (contact.languages ?? []).map(languageName).join(', ')),
-      h('td', { class: 'verified' }, verifiedCell(member, contact)),
-    ] : h('td', { colspan: COLUMNS.length - 1 }, t('roster.noPhone')),
+    contact
+      ? [
+          h('td', { class: 'local-time' }, localTimeCell(contact)),
+          h('td', restriction(duty), shiftCell(contact, duty)),
+          h('td', { class: 'phone' }, phoneCell(member, duty)),
+          h('td', { class: 'channels' }, channelsCell(contact, duty)),
+          h('td', (contact.languages ?? []).map(languageName).join(', ')),
+          h('td', { class: 'verified' }, verifiedCell(member, contact)),
+        ]
+      : h('td', { colspan: COLUMNS.length - 1 }, t('roster.noPhone')),
     h('td', { class: 'log' }),
-    h('td', { class: 'log' }, separated(' ', ...codes.slice(0, LISTED_ALERTS_MAX),
-      codes.length > LISTED_ALERTS_MAX && t('sheet.moreAlerts', { count: codes.length - LISTED_ALERTS_MAX }))));
+    h(
+      'td',
+      { class: 'log' },
+      separated(
+        ' ',
+        ...codes.slice(0, LISTED_ALERTS_MAX),
+        codes.length > LISTED_ALERTS_MAX && t('sheet.moreAlerts', { count: codes.length - LISTED_ALERTS_MAX }),
+      ),
+    ),
+  );
 }
 
 /**
@@ -130,24 +177,53 @@ function callout(code) {
   const { contact, people, number, tlp } = onDuty(code);
   const alerts = undeliveredTo(code).sort(bySeverityAndAge);
   const [member, name] = [nameOf(code), people[0]?.name ?? contact?.name];
-  const advice = !number ? t('roster.noPhone')
-    : contact?.languages?.includes('en') ? t('roster.askForInEnglish', { name }) : t('roster.askFor', { name });
-  return h('section', { class: 'callnow hatch-edge', 'data-label': tlp },
-    h('div', h('h2', number ? t('roster.call', { member }) : t('roster.contact', { member })),
-      h('p', unreachableLabel(code)), h('p', advice)),
+  const advice = !number
+    ? t('roster.noPhone')
+    : contact?.languages?.includes('en')
+      ? t('roster.askForInEnglish', { name })
+      : t('roster.askFor', { name });
+  return h(
+    'section',
+    { class: 'callnow hatch-edge', 'data-label': tlp },
+    h(
+      'div',
+      h('h2', number ? t('roster.call', { member }) : t('roster.contact', { member })),
+      h('p', unreachableLabel(code)),
+      h('p', advice),
+    ),
     h('p', { class: 'big' }, number),
-    h('div', h('h3', alerts.length ? t('roster.undelivered') : t('roster.allDelivered')),
-      h('ol', alerts.slice(0, LISTED_ALERTS_MAX).map(alert => h('li', { 'data-label': alert.tlp },
-        h('code', alert.code), restriction(alert), h('a', { href: `#/alert/${alert.id}` }, textOf(alert).title)))),
-      alerts.length > LISTED_ALERTS_MAX && h('p', t('roster.moreAlerts', { count: alerts.length - LISTED_ALERTS_MAX }))));
+    h(
+      'div',
+      h('h3', alerts.length ? t('roster.undelivered') : t('roster.allDelivered')),
+      h(
+        'ol',
+        alerts
+          .slice(0, LISTED_ALERTS_MAX)
+          .map(alert =>
+            h(
+              'li',
+              { 'data-label': alert.tlp },
+              h('code', alert.code),
+              restriction(alert),
+              h('a', { href: `#/alert/${alert.id}` }, textOf(alert).title),
+            ),
+          ),
+      ),
+      alerts.length > LISTED_ALERTS_MAX && h('p', t('roster.moreAlerts', { count: alerts.length - LISTED_ALERTS_MAX })),
+    ),
+  );
 }
 
 /** Renders the header of the printed contact sheet. */
 function sheetHeader() {
   const time = new Date(now()).toISOString().slice(0, 16).replace('T', ' ');
-  return h('header', { class: 'sheet' }, h('b', t('sheet.title')),
+  return h(
+    'header',
+    { class: 'sheet' },
+    h('b', t('sheet.title')),
     h('p', t('sheet.printed', { node: state.status.name, time, epoch: state.charter.epoch })),
-    h('p', { class: 'copy-number' }, t('sheet.copyNumber')));
+    h('p', { class: 'copy-number' }, t('sheet.copyNumber')),
+  );
 }
 
 /**
@@ -168,14 +244,33 @@ export function openRoster(main) {
     const unreachable = otherMembers().filter(isUnreachable);
     const toCall = unreachable.filter(member => unreachable.length <= CALLOUTS_MAX || undeliveredTo(member).length > 0);
     const shown = members().filter(matches);
-    patch(page, h('h1', { class: 'sr' }, t('roster.title')), sheetHeader(),
+    patch(
+      page,
+      h('h1', { class: 'sr' }, t('roster.title')),
+      sheetHeader(),
       h('div', toCall.map(callout)),
-      h('table',
-        h('thead', h('tr', COLUMNS.map(name => h('th', { scope: 'col' }, name)),
-          PRINT_COLUMNS.map(name => h('th', { scope: 'col', class: 'log' }, name)))),
-        h('tbody', shown.length ? shown.map(row) : h('tr', h('td', { colspan: COLUMNS.length }, t('roster.noMatches'))))),
-      h('p', { class: 'foot' }, h('button', { onclick: () => window.print() }, t('roster.print')),
-        h('span', rich('roster.shortcuts', { move: [kbd('j'), kbd('k')], copy: kbd('c') }))));
+      h(
+        'table',
+        h(
+          'thead',
+          h(
+            'tr',
+            COLUMNS.map(name => h('th', { scope: 'col' }, name)),
+            PRINT_COLUMNS.map(name => h('th', { scope: 'col', class: 'log' }, name)),
+          ),
+        ),
+        h(
+          'tbody',
+          shown.length ? shown.map(row) : h('tr', h('td', { colspan: COLUMNS.length }, t('roster.noMatches'))),
+        ),
+      ),
+      h(
+        'p',
+        { class: 'foot' },
+        h('button', { onclick: () => window.print() }, t('roster.print')),
+        h('span', rich('roster.shortcuts', { move: [kbd('j'), kbd('k')], copy: kbd('c') })),
+      ),
+    );
   }
 
   const rows = () => [...page.querySelectorAll('tr')].filter(item => item.dataset.member);
@@ -190,8 +285,16 @@ export function openRoster(main) {
   return {
     title: t('roster.title'),
     tab: '#/roster',
-    search: value => { query = value.trim().toLowerCase(); selected = 0; render(); },
-    keys: { j: () => move(1), k: () => move(-1), c: () => copyNumber(onDuty(rows()[selected]?.dataset.member ?? '').number) },
+    search: value => {
+      query = value.trim().toLowerCase();
+      selected = 0;
+      render();
+    },
+    keys: {
+      j: () => move(1),
+      k: () => move(-1),
+      c: () => copyNumber(onDuty(rows()[selected]?.dataset.member ?? '').number),
+    },
     update: render,
     tick: render,
   };

@@ -5,7 +5,11 @@
  * @returns {unknown}
  */
 export function loadItem(name) {
-  try { return JSON.parse(sessionStorage.getItem(name) ?? 'null'); } catch { return null; }
+  try {
+    return JSON.parse(sessionStorage.getItem(name) ?? 'null');
+  } catch {
+    return null;
+  }
 }
 
 /**
@@ -13,14 +17,26 @@ export function loadItem(name) {
  * @param {unknown} value
  */
 export function saveItem(name, value) {
-  try { sessionStorage.setItem(name, JSON.stringify(value)); } catch { /* Storage is full or unavailable. */ }
+  try {
+    sessionStorage.setItem(name, JSON.stringify(value));
+  } catch {
+    /* Storage is full or unavailable. */
+  }
 }
 
 /** @param {string} name */
 export function removeItem(name) {
-  try { sessionStorage.removeItem(name); } catch { /* Storage is unavailable, so nothing was saved. */ }
+  try {
+    sessionStorage.removeItem(name);
+  } catch {
+    /* Storage is unavailable, so nothing was saved. */
+  }
 }
 
 export function clearItems() {
-  try { sessionStorage.clear(); } catch { /* Storage is unavailable, so nothing was saved. */ }
+  try {
+    sessionStorage.clear();
+  } catch {
+    /* Storage is unavailable, so nothing was saved. */
+  }
 }

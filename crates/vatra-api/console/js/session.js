@@ -43,7 +43,9 @@ export async function signIn(token, onExpired) {
 export async function signInWithCode(code, onExpired) {
   let token;
   try {
-    ({ data: { token } } = await request('POST', '/login', { body: { code } }));
+    ({
+      data: { token },
+    } = await request('POST', '/login', { body: { code } }));
   } catch (error) {
     if (!(error instanceof ApiError)) throw error;
     throw new Error(t('login.invalidLink'), { cause: error });

@@ -54,7 +54,8 @@ export function readOnlyReason(alert) {
   if (!hasRole('contributor')) return t('error.readOnlyToken');
   if (alert && !mayAddress(alert.audience)) return t('error.audienceForbidden');
   if (store.state === 'ok') return null;
-  return store.reason ? t('error.readOnlyNodeWithReason', { node, reason: store.reason })
+  return store.reason
+    ? t('error.readOnlyNodeWithReason', { node, reason: store.reason })
     : t('error.readOnlyNode', { node });
 }
 
@@ -64,7 +65,8 @@ export const ownMember = () => currentUser().member;
 export function members() {
   /** @param {Api<'MemberInfo'>} item */
   const rank = item => (item.code === ownMember() ? 0 : item.role === 'observer' ? 2 : 1);
-  return [...state.charter.members].sort((a, b) => rank(a) - rank(b) || a.code.localeCompare(b.code))
+  return [...state.charter.members]
+    .sort((a, b) => rank(a) - rank(b) || a.code.localeCompare(b.code))
     .map(item => item.code);
 }
 
@@ -90,8 +92,13 @@ export const nameOf = member => fullNameOf(member).split(', ')[0];
  * @param {string} member
  * @returns {Connection}
  */
-export const connectionOf = member => state.status.members.find(item => item.member === member)
-  ?? { reachability: 'unreachable', since: null, behind: { entries: 0 }, nodes: [] };
+export const connectionOf = member =>
+  state.status.members.find(item => item.member === member) ?? {
+    reachability: 'unreachable',
+    since: null,
+    behind: { entries: 0 },
+    nodes: [],
+  };
 /** @param {string} member */
 export const isUnreachable = member => connectionOf(member).reachability === 'unreachable';
 
@@ -116,8 +123,10 @@ export const withDefaults = alert => ({ responses: {}, conflicts: {}, members: {
  * @param {Api<'Reach'>} reach
  * @returns {Marks}
  */
-export const marksOf = reach => Object.fromEntries(reach.members
-  .map(({ member, holds, reads }) => [member, { mark: holds && reads ? 'received' : 'missing' }]));
+export const marksOf = reach =>
+  Object.fromEntries(
+    reach.members.map(({ member, holds, reads }) => [member, { mark: holds && reads ? 'received' : 'missing' }]),
+  );
 
 /**
  * Returns a member's delivery mark and assessment for an alert.
@@ -127,10 +136,18 @@ export const marksOf = reach => Object.fromEntries(reach.members
 export function progressOf({ owner, audience, members: marks, responses }, member) {
   if (audience && !audience.includes(member)) return { mark: 'outside', assessment: null };
   const response = responses[member];
-  const delivery = member === owner ? 'published' : member === ownMember() ? 'received' : marks[member]?.mark ?? 'missing';
+  const delivery =
+    member === owner ? 'published' : member === ownMember() ? 'received' : (marks[member]?.mark ?? 'missing');
   // A member that acknowledged a lower severity may not have received the change yet.
-  const mark = response?.outdated ? (delivery === 'missing' ? delivery : 'seen')
-    : response?.acknowledged ? 'acknowledged' : response?.seen_at ? 'seen' : delivery;
+  const mark = response?.outdated
+    ? delivery === 'missing'
+      ? delivery
+      : 'seen'
+    : response?.acknowledged
+      ? 'acknowledged'
+      : response?.seen_at
+        ? 'seen'
+        : delivery;
   return { mark, assessment: response?.assessment ?? null };
 }
 
@@ -148,8 +165,8 @@ export function isUnacknowledged({ owner, responses }) {
  * @param {Alert} a
  * @param {Alert} b
  */
-export const bySeverityAndAge = (a, b) => Number(Boolean(a.exercise)) - Number(Boolean(b.exercise)) || bySeverity(a, b)
-  || newestFirst(a, b);
+export const bySeverityAndAge = (a, b) =>
+  Number(Boolean(a.exercise)) - Number(Boolean(b.exercise)) || bySeverity(a, b) || newestFirst(a, b);
 /**
  * @param {Alert} a
  * @param {Alert} b
@@ -165,17 +182,20 @@ const newestFirst = (a, b) => Number(a.issued_at < b.issued_at) - Number(a.issue
 const realAlerts = () => [...state.alerts.values()].filter(alert => !alert.exercise);
 
 /** Returns the alerts that announce running exercises. */
-export const exercises = () => [...state.alerts.values()]
-  .filter(alert => alert.exercise && alert.external_id === 'exercise');
+export const exercises = () =>
+  [...state.alerts.values()].filter(alert => alert.exercise && alert.external_id === 'exercise');
 
 /** Returns the unacknowledged flash alerts, by highest severity and then oldest first. */
-export const unacknowledgedFlashAlerts = () => realAlerts()
-  .filter(alert => alert.class === 'flash' && isUnacknowledged(alert))
-  .sort((a, b) => bySeverity(a, b) || newestFirst(b, a));
+export const unacknowledgedFlashAlerts = () =>
+  realAlerts()
+    .filter(alert => alert.class === 'flash' && isUnacknowledged(alert))
+    .sort((a, b) => bySeverity(a, b) || newestFirst(b, a));
 
 /** Returns the extreme alerts that have been unacknowledged for `ESCALATION_MS` or longer. */
-export const overdueAlerts = () => unacknowledgedFlashAlerts().filter(alert => alert.severity === 'extreme'
-  && now() - Date.parse(alert.raised_at ?? receivedAt(alert)) >= ESCALATION_MS);
+export const overdueAlerts = () =>
+  unacknowledgedFlashAlerts().filter(
+    alert => alert.severity === 'extreme' && now() - Date.parse(alert.raised_at ?? receivedAt(alert)) >= ESCALATION_MS,
+  );
 
 /**
  * Returns the time at which this node received an alert, or the issue time if that is not known yet.
@@ -198,15 +218,19 @@ export function onDuty(member) {
   const at = now();
   // A missing bound parses as NaN, and every comparison with NaN is false.
   /** @param {Contact} contact */
-  const isValid = ({ valid_from: from, valid_until: until }) => !(Date.parse(from ?? '') > at || Date.parse(until ?? '') <= at);
+  const isValid = ({ valid_from: from, valid_until: until }) =>
+    !(Date.parse(from ?? '') > at || Date.parse(until ?? '') <= at);
   /** @param {Contact | undefined} item */
-  const currentShifts = item => (item?.shifts ?? [])
-    .filter(shift => Date.parse(shift.from) <= at && at < Date.parse(shift.to));
+  const currentShifts = item =>
+    (item?.shifts ?? []).filter(shift => Date.parse(shift.from) <= at && at < Date.parse(shift.to));
   /** @param {Contact} item */
-  const rank = item => (currentShifts(item).length ? 0 : 10)
-    + (ROLE_CALL_ORDER.indexOf(item.role ?? '') + 1 || ROLE_CALL_ORDER.length + 1);
+  const rank = item =>
+    (currentShifts(item).length ? 0 : 10) +
+    (ROLE_CALL_ORDER.indexOf(item.role ?? '') + 1 || ROLE_CALL_ORDER.length + 1);
   const contact = [...state.contacts.values()]
-    .filter(item => item.owner === member && item.phones?.length && isValid(item)).sort((a, b) => rank(a) - rank(b)).at(0);
+    .filter(item => item.owner === member && item.phones?.length && isValid(item))
+    .sort((a, b) => rank(a) - rank(b))
+    .at(0);
   const people = currentShifts(contact)
     .sort((a, b) => Number(a.duty === 'backup') - Number(b.duty === 'backup'))
     .map(({ person, to }) => {

@@ -1,7 +1,17 @@
 // The status bar below the header. It lists conditions that need attention, most urgent first.
 
-import state, { connectionOf, fullNameOf, isUnreachable, onDuty, otherMembers, overdueAlerts, ownMember, receivedAt,
-  unacknowledgedFlashAlerts, undeliveredTo } from './state.js';
+import state, {
+  connectionOf,
+  fullNameOf,
+  isUnreachable,
+  onDuty,
+  otherMembers,
+  overdueAlerts,
+  ownMember,
+  receivedAt,
+  unacknowledgedFlashAlerts,
+  undeliveredTo,
+} from './state.js';
 import { h, patch, required, separated } from './dom.js';
 import { formatList, label, rich, t } from './i18n.js';
 import { formatAgo, formatSeconds, formatTime } from './time.js';
@@ -21,30 +31,54 @@ const item = (kind, href, ...messages) => h('a', { class: kind, href }, separate
 
 function unacknowledged() {
   const [first, ...more] = unacknowledgedFlashAlerts();
-  return first && item(first.severity, `#/alert/${first.id}`,
-    rich('statusBar.unacknowledged', { severity: label('severity', first.severity), ago: formatAgo(receivedAt(first)) }),
-    more.length > 0 && t('statusBar.moreAlerts', { count: more.length }),
-    overdueAlerts().includes(first) && escalation());
+  return (
+    first &&
+    item(
+      first.severity,
+      `#/alert/${first.id}`,
+      rich('statusBar.unacknowledged', {
+        severity: label('severity', first.severity),
+        ago: formatAgo(receivedAt(first)),
+      }),
+      more.length > 0 && t('statusBar.moreAlerts', { count: more.length }),
+      overdueAlerts().includes(first) && escalation(),
+    )
+  );
 }
 
 /** Names the second person on our own shift, with a phone number. */
 function escalation() {
-  const { people: [, next], number } = onDuty(ownMember());
+  const {
+    people: [, next],
+    number,
+  } = onDuty(ownMember());
   if (!next) return rich('statusBar.escalateToBackup');
   return rich('statusBar.escalate', { contact: [next.name, next.number ?? number].filter(Boolean).join(', ') });
 }
 
-const drills = () => state.status.cuts.map(({ members, until, reason }) => item('drill', '#/mesh', members.length
-  ? rich('statusBar.drill', { members: formatList(members), time: formatTime(until), reason })
-  : rich('statusBar.drillAll', { time: formatTime(until), reason })));
+const drills = () =>
+  state.status.cuts.map(({ members, until, reason }) =>
+    item(
+      'drill',
+      '#/mesh',
+      members.length
+        ? rich('statusBar.drill', { members: formatList(members), time: formatTime(until), reason })
+        : rich('statusBar.drillAll', { time: formatTime(until), reason }),
+    ),
+  );
 
 /** @param {Api<'Status'>} status */
-const streamFailure = ({ name }) => state.streamError
-  && item('bad', '#/board', rich('statusBar.noUpdates', { node: name, reason: state.streamError }));
+const streamFailure = ({ name }) =>
+  state.streamError && item('bad', '#/board', rich('statusBar.noUpdates', { node: name, reason: state.streamError }));
 
 /** @param {Api<'Status'>} status */
-const readOnly = ({ store }) => store.state !== 'ok' && item('bad', '#/mesh',
-  store.reason ? rich('statusBar.readOnlyWithReason', { reason: store.reason }) : rich('statusBar.readOnly'));
+const readOnly = ({ store }) =>
+  store.state !== 'ok' &&
+  item(
+    'bad',
+    '#/mesh',
+    store.reason ? rich('statusBar.readOnlyWithReason', { reason: store.reason }) : rich('statusBar.readOnly'),
+  );
 
 /**
  * @param {string[]} others
@@ -53,44 +87,73 @@ const readOnly = ({ store }) => store.state !== 'ok' && item('bad', '#/mesh',
 function outages(others, unreachable) {
   if (unreachable.length && unreachable.length === others.length) {
     const [node, { since }] = [state.status.name, connectionOf(unreachable[0])];
-    const summary = since ? rich('statusBar.isolatedSince', { node, time: formatTime(since) })
+    const summary = since
+      ? rich('statusBar.isolatedSince', { node, time: formatTime(since) })
       : rich('statusBar.isolated', { node });
     return item('off', '#/roster', [summary, ' ', t('statusBar.isolatedAdvice')]);
   }
   if (unreachable.length > SEPARATE_ITEMS_MAX) {
-    return item('off', '#/roster',
-      rich('statusBar.manyUnreachable', { count: unreachable.length, members: formatList(unreachable) }));
+    return item(
+      'off',
+      '#/roster',
+      rich('statusBar.manyUnreachable', { count: unreachable.length, members: formatList(unreachable) }),
+    );
   }
   return unreachable.map(member => {
     const { since } = connectionOf(member);
     const count = undeliveredTo(member).length;
-    return item('off', '#/roster',
-      since ? rich('statusBar.unreachableSince', { member, time: formatTime(since) })
+    return item(
+      'off',
+      '#/roster',
+      since
+        ? rich('statusBar.unreachableSince', { member, time: formatTime(since) })
         : rich('statusBar.neverSeen', { member }),
-      count > 0 && rich('statusBar.reportByPhone', { count, number: onDuty(member).number ?? t('member.noPhone') }));
+      count > 0 && rich('statusBar.reportByPhone', { count, number: onDuty(member).number ?? t('member.noPhone') }),
+    );
   });
 }
 
 /** @param {string[]} others */
-const backlogs = others => others.map(member => {
-  const { entries: count, eta_seconds: eta } = connectionOf(member).behind;
-  return count > 0 && !isUnreachable(member) && item('late', '#/mesh', eta
-    ? rich('statusBar.syncingWithEta', { member, count, duration: formatSeconds(eta) })
-    : rich('statusBar.syncing', { member, count }));
-});
+const backlogs = others =>
+  others.map(member => {
+    const { entries: count, eta_seconds: eta } = connectionOf(member).behind;
+    return (
+      count > 0 &&
+      !isUnreachable(member) &&
+      item(
+        'late',
+        '#/mesh',
+        eta
+          ? rich('statusBar.syncingWithEta', { member, count, duration: formatSeconds(eta) })
+          : rich('statusBar.syncing', { member, count }),
+      )
+    );
+  });
 
 export function renderStatusBar() {
   const { status, offlineSince } = state;
   document.body.classList.toggle('offline', offlineSince !== null);
   if (offlineSince) {
-    return patch(bar, h('span', { role: 'alert' },
-      rich('statusBar.offline', { node: status.name, time: formatTime(offlineSince) })));
+    return patch(
+      bar,
+      h('span', { role: 'alert' }, rich('statusBar.offline', { node: status.name, time: formatTime(offlineSince) })),
+    );
   }
   const others = otherMembers();
   // A node that is starting has not connected to any peer yet. That is not an outage.
   const unreachable = status.state === 'starting' ? [] : others.filter(isUnreachable);
-  const summary = status.state === 'starting' ? t('statusBar.starting')
-    : t('statusBar.reachable', { reachable: others.length - unreachable.length, count: others.length });
-  patch(bar, unacknowledged(), drills(), readOnly(status), streamFailure(status), outages(others, unreachable),
-    backlogs(others), h('span', { class: 'reachable', title: others.map(fullNameOf).join('; ') }, summary));
+  const summary =
+    status.state === 'starting'
+      ? t('statusBar.starting')
+      : t('statusBar.reachable', { reachable: others.length - unreachable.length, count: others.length });
+  patch(
+    bar,
+    unacknowledged(),
+    drills(),
+    readOnly(status),
+    streamFailure(status),
+    outages(others, unreachable),
+    backlogs(others),
+    h('span', { class: 'reachable', title: others.map(fullNameOf).join('; ') }, summary),
+  );
 }

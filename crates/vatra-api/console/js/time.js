@@ -67,8 +67,8 @@ export function formatAgo(timestamp) {
  * Formats a short duration in seconds or rounded minutes.
  * @param {number} seconds
  */
-export const formatSeconds = seconds => (seconds < 90 ? t('duration.seconds', { seconds })
-  : t('duration.minutes', { minutes: Math.round(seconds / 60) }));
+export const formatSeconds = seconds =>
+  seconds < 90 ? t('duration.seconds', { seconds }) : t('duration.minutes', { minutes: Math.round(seconds / 60) });
 
 /**
  * Returns the current time in a time zone as `{ time: '16:47', offset: 'UTC+2', isNight }`, or null without a valid zone.
@@ -79,13 +79,20 @@ export function localTime(zone) {
   if (!zone) return null;
   try {
     // The locale is fixed because the parts are parsed below.
-    const parts = new Intl.DateTimeFormat('en-GB',
-      { timeZone: zone, hour: '2-digit', minute: '2-digit', timeZoneName: 'shortOffset' }).formatToParts(now());
+    const parts = new Intl.DateTimeFormat('en-GB', {
+      timeZone: zone,
+      hour: '2-digit',
+      minute: '2-digit',
+      timeZoneName: 'shortOffset',
+    }).formatToParts(now());
     /** @param {string} type */
     const part = type => parts.find(item => item.type === type)?.value ?? '';
     const hour = Number(part('hour'));
-    return { time: `${part('hour')}:${part('minute')}`, offset: part('timeZoneName').replace('GMT', 'UTC'),
-      isNight: hour < 7 || hour >= 22 };
+    return {
+      time: `${part('hour')}:${part('minute')}`,
+      offset: part('timeZoneName').replace('GMT', 'UTC'),
+      isNight: hour < 7 || hour >= 22,
+    };
   } catch {
     return null;
   }

@@ -25,5 +25,7 @@ export function toast(text) {
   element.hidden = false;
   announce(text);
   clearTimeout(timer);
-  timer = setTimeout(() => { element.hidden = true; }, TOAST_MS);
+  timer = setTimeout(() => {
+    element.hidden = true;
+  }, TOAST_MS);
 }

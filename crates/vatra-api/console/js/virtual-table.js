@@ -16,8 +16,13 @@ export function virtualTable(scroll, ...head) {
   const above = h('td');
   const below = h('td');
   const body = h('tbody');
-  const table = h('table', head, h('tbody', { 'aria-hidden': 'true' }, h('tr', above)), body,
-    h('tbody', { 'aria-hidden': 'true' }, h('tr', below)));
+  const table = h(
+    'table',
+    head,
+    h('tbody', { 'aria-hidden': 'true' }, h('tr', above)),
+    body,
+    h('tbody', { 'aria-hidden': 'true' }, h('tr', below)),
+  );
   /** @type {Map<string, HTMLElement>} */
   const rendered = new Map();
   /** @type {TableRow[]} */
@@ -32,7 +37,8 @@ export function virtualTable(scroll, ...head) {
     let [low, high] = [0, rows.length];
     while (low < high) {
       const middle = (low + high) >> 1;
-      if (tops[middle + 1] <= top) low = middle + 1; else high = middle;
+      if (tops[middle + 1] <= top) low = middle + 1;
+      else high = middle;
     }
     return low;
   }
@@ -44,10 +50,13 @@ export function virtualTable(scroll, ...head) {
     const near = rows.slice(first, last);
     const ids = new Set(near.map(row => row.id));
     for (const id of rendered.keys()) if (!ids.has(id)) rendered.delete(id);
-    reorder(body, near.map(row => {
-      if (!rendered.has(row.id)) rendered.set(row.id, row.build());
-      return required(rendered.get(row.id));
-    }));
+    reorder(
+      body,
+      near.map(row => {
+        if (!rendered.has(row.id)) rendered.set(row.id, row.build());
+        return required(rendered.get(row.id));
+      }),
+    );
     above.style.height = `${tops[first]}rem`;
     below.style.height = `${tops[rows.length] - tops[last]}rem`;
   }
@@ -78,7 +87,10 @@ export function virtualTable(scroll, ...head) {
       tops = [0];
       for (const row of rows) tops.push(tops[tops.length - 1] + row.height);
       render();
-      if (newIndex !== undefined) { scroll.scrollTop = tops[newIndex] * size + offset; render(); }
+      if (newIndex !== undefined) {
+        scroll.scrollTop = tops[newIndex] * size + offset;
+        render();
+      }
     },
     /**
      * Scrolls a row into view and returns its element. `headerHeight` is the height of the sticky header in rem.
