@@ -120,16 +120,12 @@ async function send(method, url, { body, headers = {} }, signal) {
 }
 
 /**
- * Sends a request and returns `{ data, etag }`. Throws `ApiError` or `NetworkError`.
- * @template {Method} M
- * @template {PathOf<M>} P
- * @param {M} method
- * @param {P} path
- * @param {RequestArguments<M, P>} options
- * @returns {Promise<{ data: DataOf<M, P>, etag: string | null }>}
+ * Sends a request and parses the response. The callers give the data its type.
+ * @param {Method} method
+ * @param {string} path
+ * @param {RequestParts} parts
  */
-export async function request(method, path, ...[options]) {
-  const { timeoutMs = REQUEST_TIMEOUT_MS, ...parts } = /** @type {RequestParts} */ (options ?? {});
+async function exchange(method, path, { timeoutMs = REQUEST_TIMEOUT_MS, ...parts }) {
   const response = await send(method, urlOf(path, parts), parts, AbortSignal.timeout(timeoutMs));
   setClock(Date.parse(response.headers.get('date') ?? ''));
   try {
@@ -140,21 +136,33 @@ export async function request(method, path, ...[options]) {
 }
 
 /**
+ * Sends a request and returns `{ data, etag }`. Throws `ApiError` or `NetworkError`.
+ * @template {Method} M
+ * @template {PathOf<M>} P
+ * @param {M} method
+ * @param {P} path
+ * @param {RequestArguments<M, P>} options
+ * @returns {Promise<{ data: DataOf<M, P>, etag: string | null }>}
+ */
+export const request = (method, path, ...options) =>
+  exchange(method, path, /** @type {RequestParts[]} */ (/** @type {unknown} */ (options))[0] ?? {});
+
+/**
  * Yields the items of each page of a paginated list.
  * @template {ListPath} P
  * @param {P} path
  * @param {RequestOptions<'GET', P>} options
  */
 export async function* fetchPages(path, options) {
+  const parts = /** @type {RequestParts} */ (/** @type {unknown} */ (options));
   /** @type {string | undefined} */
   let cursor;
   do {
-    // All lists are paginated in the same way, so one of them stands in for `P`.
-    const { query, ...rest } = /** @type {RequestOptions<'GET', '/board'>} */ (options);
-    const { data } = await request('GET', /** @type {'/board'} */ (path), { ...rest, query: { ...query, cursor } });
-    const items = /** @type {ItemOf<P>[]} */ (data.items);
+    const { data } = await exchange('GET', path, { ...parts, query: { ...parts.query, cursor } });
+    /** @type {{ items: ItemOf<P>[], next: string | null }} */
+    const { items, next } = data;
     yield items;
-    cursor = data.next ?? undefined;
+    cursor = next ?? undefined;
   } while (cursor !== undefined);
 }
 
