@@ -1,11 +1,11 @@
-"""Tests that docs/examples/vatra.py publishes and follows across node crashes. Prints the number of each alert received."""
+"""Tests that the Python client publishes and follows across node crashes. Prints the number of each alert received."""
 
 import sys
 
 from node import FULL, ROOT, TOKEN, URL
 
-sys.path.insert(0, str(ROOT / "docs/examples"))
-from vatra import Site
+sys.path.insert(0, str(ROOT / "clients/python/src"))
+from vatra import Refused, Site, alert_of, contact_of
 
 site = Site(["http://127.0.0.1:1", URL], TOKEN)
 events = site.follow("example", {"from": "start"})
@@ -20,3 +20,29 @@ for number in range(60):
 assert acknowledged and site.publish("number-59", FULL)["id"] == alert
 last = site.publish("last", FULL)["id"]
 assert next(event for event in site.follow("example") if event["type"] == "vatra.alert.created")["subject"] == last
+
+
+def refusal(operation, *arguments):
+    try:
+        operation(*arguments)
+    except Refused as error:
+        return error.status, error.problem.get("field")
+    raise AssertionError("the node accepted the request")
+
+
+assert alert_of(event)["id"] == alert and contact_of(event) is None
+assert len({item["id"] for item in site.alerts({"limit": 25, "grouped": False})}) == 61
+assert refusal(site.publish, "invalid", FULL | {"title": ""}) == (422, "title")
+_, etag = site.get(last)
+site.update(last, {"title": "Renamed"}, etag)
+assert refusal(site.update, last, {"title": "Stale"}, etag)[0] == 412
+site.respond(last, {"assessment": "affected"})
+site.resolve(last, "Repaired")
+view, _ = site.get(last)
+assert (view["title"], view["status"]) == ("Renamed", "resolved")
+assert view["responses"][view["owner"]]["assessment"] == "affected"
+site.cancel(alert)
+assert site.get(alert)[0]["status"] == "cancelled"
+imported = site.upsert("ticket/4711", FULL)
+updated = site.upsert("ticket/4711", FULL | {"title": "Updated"})
+assert (imported["created"], updated["created"], updated["id"]) == (True, False, imported["id"])

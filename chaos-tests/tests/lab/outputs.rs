@@ -170,7 +170,7 @@ fn python_client_survives_node_kills() -> anyhow::Result<()> {
             _ => {}
         }
     }
-    assert_eq!((child.wait()?.success(), lab.client(0).alert_count()?), (true, 61));
+    assert_eq!((child.wait()?.success(), lab.client(0).alert_count()?), (true, 62));
     Ok(())
 }
 

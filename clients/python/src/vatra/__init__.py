@@ -1,0 +1,15 @@
+"""Client for publishing and following alerts on a Vatra site, with retries and failover between its nodes.
+
+    site = Site(["http://127.0.0.1:4101"], token)
+    site.publish("ticket-4711", {"kind": "outage", "title": "Substation tripped", "severity": "severe",
+                                 "sectors": ["energy"], "tlp": "green"})
+    for event in site.follow("siem", {"min_severity": "severe"}):
+        ship(event)
+        site.acknowledge("siem", event)
+
+Requests and responses are dictionaries. Their types are in `vatra.types`.
+"""
+
+from ._client import Refused, Site, alert_of, contact_of
+
+__all__ = ["Refused", "Site", "alert_of", "contact_of"]
