@@ -1,0 +1,53 @@
+import assert from 'node:assert/strict';
+import { mock, test } from 'node:test';
+import { NetworkError, authorize, fetchAll, request, streamEvents } from '../../console/js/api.js';
+
+/** Makes `fetch` return the given responses in turn. Returns a function that lists the requested URLs. */
+function serve(context, ...responses) {
+  const fetch = context.mock.method(globalThis, 'fetch', async () => responses.shift());
+  return () => fetch.mock.calls.map(call => call.arguments[0]);
+}
+
+test('a list is fetched page by page with the same query', async context => {
+  const urls = serve(context, Response.json({ items: [1], next: 'a b' }), Response.json({ items: [2], next: null }));
+  assert.deepEqual(await fetchAll('/alerts/{id}/history', { id: 'x/y', query: { limit: 1 } }), [1, 2]);
+  const first = '/api/v1/alerts/x%2Fy/history?limit=1';
+  assert.deepEqual(urls(), [first, `${first}&cursor=a+b`]);
+});
+
+test('a problem document becomes sentences and a top-level field', async context => {
+  serve(
+    context,
+    Response.json({ detail: 'invalid code', remedy: 'use ISO 3166.', field: 'countries[0]' }, { status: 422 }),
+  );
+  await assert.rejects(request('POST', '/alerts'), {
+    status: 422,
+    field: 'countries',
+    message: 'Invalid code. Use ISO 3166.',
+  });
+});
+
+test('a gateway error without a problem document counts as no response', async context => {
+  serve(context, new Response('Bad Gateway', { status: 502 }));
+  await assert.rejects(request('GET', '/status'), NetworkError);
+});
+
+test('a late 401 for a previous token does not end the session', async context => {
+  serve(context, Response.json({}, { status: 401 }), Response.json({}, { status: 401 }));
+  const onRejected = mock.fn();
+  authorize('old', onRejected);
+  const late = request('GET', '/me');
+  authorize('new', onRejected);
+  await assert.rejects(late, { status: 401 });
+  assert.equal(onRejected.mock.callCount(), 0);
+  await assert.rejects(request('GET', '/me'), { status: 401 });
+  assert.equal(onRejected.mock.callCount(), 1);
+});
+
+test('a stream joins split lines and characters, and drops a truncated event', async context => {
+  const bytes = new TextEncoder().encode('{"id":"ї"}\n\n{"id":"b"}\n{"id":');
+  serve(context, new Response(ReadableStream.from([...bytes].map(byte => Uint8Array.of(byte)))));
+  const events = [];
+  for await (const event of streamEvents({}, new AbortController().signal)) events.push(event.id);
+  assert.deepEqual(events, ['ї', 'b']);
+});

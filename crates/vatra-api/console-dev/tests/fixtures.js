@@ -1,0 +1,67 @@
+// The browser globals and the node data that the unit tests need. Import this module before the console's.
+
+import state, { withDefaults } from '../../console/js/state.js';
+
+export const NOW = Date.parse('2026-03-04T12:00:00Z');
+export const minutesAgo = minutes => new Date(NOW - minutes * 60000).toISOString();
+
+const storage = new Map();
+const globals = {
+  document: { getElementById: () => ({}) },
+  navigator: { languages: ['lt-LT', 'en'] },
+  sessionStorage: {
+    getItem: key => storage.get(key) ?? null,
+    setItem: (key, value) => storage.set(key, value),
+    removeItem: key => storage.delete(key),
+  },
+};
+for (const [name, value] of Object.entries(globals)) Object.defineProperty(globalThis, name, { value });
+Date.now = () => NOW;
+
+/** Resets the state to an operator at UA, which has a link to LT, reaches PL through LT and cannot reach EE. */
+export function signIn() {
+  storage.clear();
+  const reachabilities = { EE: 'unreachable', LT: 'linked', PL: 'relayed', UA: 'own' };
+  Object.assign(state, {
+    me: { name: 'desk', member: 'UA', role: 'operator', clearance: 'amber' },
+    offlineSince: null,
+    alerts: new Map(),
+    contacts: new Map(),
+    charter: {
+      groups: { baltic: ['EE', 'LT'] },
+      members: Object.keys(reachabilities).map(code => ({ code, role: code === 'EE' ? 'observer' : 'member' })),
+    },
+    status: {
+      name: 'ua-1',
+      node: 'UA-key',
+      store: { state: 'ok' },
+      cuts: [],
+      links: [{ node: 'LT-key', state: 'up', rtt_ms: 20, transport: 'quic' }],
+      members: Object.entries(reachabilities).map(([member, reachability]) => ({
+        member,
+        reachability,
+        behind: { entries: 0 },
+        nodes: [{ node: `${member}-key` }],
+      })),
+    },
+  });
+}
+
+/** Adds an alert from LT to the state and returns it. */
+export function addAlert(id, fields = {}) {
+  const alert = withDefaults({
+    id,
+    code: 'AAAA-BBBB',
+    owner: 'LT',
+    title: 'Substation tripped',
+    kind: 'outage',
+    sectors: ['energy'],
+    severity: 'severe',
+    class: 'flash',
+    tlp: 'green',
+    issued_at: minutesAgo(1),
+    ...fields,
+  });
+  state.alerts.set(id, alert);
+  return alert;
+}

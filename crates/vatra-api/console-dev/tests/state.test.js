@@ -1,0 +1,119 @@
+import assert from 'node:assert/strict';
+import { beforeEach, test } from 'node:test';
+import { addAlert, minutesAgo, signIn } from './fixtures.js';
+import state, {
+  bySeverityAndAge,
+  isUnacknowledged,
+  mayAddress,
+  members,
+  onDuty,
+  overdueAlerts,
+  progressOf,
+  readOnlyReason,
+  undeliveredTo,
+} from '../../console/js/state.js';
+import { peersOf } from '../../console/js/peers.js';
+
+const ids = items => items.map(item => item.id);
+const acknowledged = { at: minutesAgo(1), by: 'desk' };
+
+beforeEach(signIn);
+
+test('members are ordered with our own first and observers last', () => {
+  assert.deepEqual(members(), ['UA', 'LT', 'PL', 'EE']);
+});
+
+test('the board orders real alerts first, then by severity, then newest first', () => {
+  addAlert('exercise', { severity: 'extreme', exercise: { name: 'x' } });
+  addAlert('old', { issued_at: minutesAgo(9) });
+  addAlert('new');
+  addAlert('extreme', { severity: 'extreme', issued_at: minutesAgo(60) });
+  assert.deepEqual(ids([...state.alerts.values()].sort(bySeverityAndAge)), ['extreme', 'new', 'old', 'exercise']);
+});
+
+test('a raised severity needs a new acknowledgement', () => {
+  assert.equal(isUnacknowledged(addAlert('own', { owner: 'UA' })), false);
+  assert.equal(isUnacknowledged(addAlert('done', { responses: { UA: { acknowledged } } })), false);
+  assert.equal(isUnacknowledged(addAlert('raised', { responses: { UA: { acknowledged, outdated: true } } })), true);
+});
+
+test('an outdated acknowledgement does not hide an undelivered change', () => {
+  const alert = addAlert('raised', {
+    audience: ['LT', 'PL', 'UA'],
+    responses: { PL: { acknowledged, outdated: true } },
+  });
+  assert.deepEqual(
+    members().map(member => progressOf(alert, member).mark),
+    ['received', 'published', 'missing', 'outside'],
+  );
+  assert.deepEqual(ids(undeliveredTo('PL')), ['raised']);
+  assert.equal(progressOf({ ...alert, members: { PL: { mark: 'received' } } }, 'PL').mark, 'seen');
+});
+
+test('an extreme alert is overdue ten minutes after it arrived or was raised', () => {
+  const old = { severity: 'extreme', issued_at: minutesAgo(60) };
+  addAlert('overdue', { ...old, received_at: minutesAgo(10) });
+  addAlert('delayed', { ...old, received_at: minutesAgo(9) });
+  addAlert('raised', { ...old, raised_at: minutesAgo(9) });
+  addAlert('exercise', { ...old, exercise: { name: 'x' } });
+  addAlert('severe', { ...old, severity: 'severe' });
+  assert.deepEqual(ids(overdueAlerts()), ['overdue']);
+});
+
+test('a restricted token cannot address other members or the federation', () => {
+  state.me.may_address = ['LT'];
+  assert.deepEqual([['UA', 'LT'], ['PL'], null].map(mayAddress), [true, false, false]);
+  assert.equal(readOnlyReason(), null);
+  assert.notEqual(readOnlyReason(addAlert('open')), null);
+});
+
+test('the duty contact is the one on shift, with the strictest label of its people', () => {
+  const shift = { from: minutesAgo(60), to: minutesAgo(-60) };
+  const desk = { owner: 'LT', tlp: 'green', phones: [{ number: '+1' }, { number: '+2', usage: 'emergency' }] };
+  state.contacts = new Map(
+    Object.entries({
+      expired: { ...desk, role: 'duty-officer', valid_until: minutesAgo(1), shifts: [{ ...shift, person: 'Former' }] },
+      idle: { ...desk, role: 'duty-officer' },
+      staffed: {
+        ...desk,
+        role: 'technical',
+        shifts: [
+          { ...shift, person: 'Jonas', duty: 'backup' },
+          { ...shift, person: 'ona' },
+        ],
+      },
+      ona: { name: 'Ona', tlp: 'amber', phones: [{ number: '+3' }] },
+    }),
+  );
+  const { people, phones, number, tlp } = onDuty('LT');
+  assert.deepEqual(
+    people.map(person => person.name),
+    ['Ona', 'Jonas'],
+  );
+  assert.deepEqual([number, phones[0].number, tlp], ['+3', '+2', 'amber']);
+  assert.equal(onDuty('PL').number, null);
+});
+
+test('a relayed peer is placed behind its relay', () => {
+  const links = [
+    { from: 'LT-key', to: 'UA-key', rtt_ms: 20, cost: 'metered' },
+    { from: 'LT-key', to: 'PL-key', rtt_ms: 30, cost: 'normal' },
+  ];
+  const {
+    peers: [lt, pl, ee],
+    remoteLinks,
+  } = peersOf({ links, nodes: [{ key: 'LT-key', lacks: 3 }] });
+  assert.deepEqual([lt.isUp, lt.rtt, lt.transports, lt.cost, lt.lacks], [true, 20, ['quic'], 'metered', 3]);
+  assert.deepEqual([pl.isUp, pl.distance, ids(pl.relays), pl.cost], [false, 50, ['LT'], null]);
+  assert.deepEqual([ee.isUnreachable, ee.relays], [true, []]);
+  assert.deepEqual(
+    remoteLinks.map(link => ids(link.ends)),
+    [['LT', 'PL']],
+  );
+});
+
+test('a drill without members cuts other members but not our own nodes', () => {
+  state.status.cuts = [{ members: [] }];
+  state.status.members.at(-1).nodes.push({ node: 'sibling-key', name: 'ua-2' });
+  assert.deepEqual(ids(peersOf({ links: [], nodes: [] }).peers.filter(peer => !peer.isCut)), ['ua-2']);
+});
