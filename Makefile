@@ -32,6 +32,12 @@ export VATRA_CLIENT_TOOLS := $(TOOLS)/clients/bin
 CLIENTS_REQUIREMENTS := chaos-tests/clients/requirements.txt
 CLIENTS_NPM := cloudevents@10.0.0 @secvisogram/csaf-validator-lib@2.0.10
 
+# The console's development tools. They run in CONSOLE_DEV, which has their configuration.
+CONSOLE_DEV := crates/vatra-api/console-dev
+CONSOLE_BIN := $(abspath $(TOOLS))/console/node_modules/.bin
+CONSOLE_SOURCES := ../console/js tests types.d.ts
+PYTHON_CLIENT := clients/python
+
 # Two threads per CPU: most tests spend half their time waiting for nodes, links or timers.
 TEST_THREADS = $(shell echo $$((2 * $$(nproc))))
 # Scenarios and number of random seeds that `sim` runs.
@@ -49,10 +55,10 @@ SEEDS_COMPARED := 25
 # that tests enable, so that nothing is compiled twice.
 SIMULATOR := --locked --workspace $(FEATURES) --bin vatra-chaos --example mesh_scale
 
-.PHONY: book reference bench-forgetting help setup demo test chaos sim sim-years sim-builds sim-planted bench bench-peers watch-check fuzz check fix audit install dist image image-check clean lints docs policy deny-tool client-tools
+.PHONY: book reference bench-forgetting help setup demo test chaos sim sim-years sim-builds sim-planted bench bench-peers watch-check fuzz check fix audit install dist image image-check clean lints docs policy deny-tool client-tools console-check console-tools python-check python-tools
 
 help: ## Show this help.
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-11s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-13s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 setup: ## Install missing build dependencies (Debian packages), or list what to install.
 	@missing=(); optional=(); \
@@ -112,6 +118,36 @@ client-tools:
 	    && cp $(CLIENTS_REQUIREMENTS) $(TOOLS)/clients/installed; \
 	} || { rm -rf $(TOOLS)/clients; \
 	  echo "failed to install the test clients: they require python3 with venv (Debian: python3-venv), PyPI and npm" >&2; test -z "$${CI:-}"; }
+
+console-tools:
+	@cmp -s $(CONSOLE_DEV)/package-lock.json $(TOOLS)/console/installed || { \
+	  echo "installing the console's development tools: TypeScript, openapi-typescript and Biome"; \
+	  rm -rf $(TOOLS)/console; mkdir -p $(TOOLS)/console; \
+	  cp $(CONSOLE_DEV)/package.json $(CONSOLE_DEV)/package-lock.json $(TOOLS)/console; \
+	  (cd $(TOOLS)/console; npm ci --loglevel=error --ignore-scripts --no-audit --no-fund); \
+	  cp $(CONSOLE_DEV)/package-lock.json $(TOOLS)/console/installed; \
+	}
+
+python-tools:
+	@cmp -s $(PYTHON_CLIENT)/requirements-dev.txt $(TOOLS)/python/installed || { \
+	  echo "installing the Python client's development tools: mypy and flit"; \
+	  rm -rf $(TOOLS)/python; python3 -m venv $(TOOLS)/python; \
+	  $(TOOLS)/python/bin/pip install --quiet --disable-pip-version-check -r $(PYTHON_CLIENT)/requirements-dev.txt; \
+	  cp $(PYTHON_CLIENT)/requirements-dev.txt $(TOOLS)/python/installed; \
+	}
+
+console-check: console-tools ## Check the console's formatting, lints and types, and run its unit tests.
+	cd $(CONSOLE_DEV) && $(CONSOLE_BIN)/biome check --error-on-warnings $(CONSOLE_SOURCES)
+	cd $(CONSOLE_DEV) && $(CONSOLE_BIN)/openapi-typescript ../openapi.json --default-non-nullable=false -o openapi.d.ts
+	cd $(CONSOLE_DEV) && $(CONSOLE_BIN)/tsc
+	cd $(CONSOLE_DEV) && node --test --test-reporter=dot tests/*.test.js
+
+python-check: python-tools ## Check the Python client's types against the OpenAPI document, and that it installs.
+	python3 $(PYTHON_CLIENT)/generate_types.py --check
+	cd $(PYTHON_CLIENT) && $(abspath $(TOOLS))/python/bin/mypy --cache-dir $(abspath $(TOOLS))/python/mypy-cache
+	@target="$$(mktemp -d)"; trap 'rm -rf "$$target"' EXIT; \
+	$(TOOLS)/python/bin/pip install --quiet --disable-pip-version-check --no-build-isolation --no-index --target "$$target" ./$(PYTHON_CLIENT); \
+	cd "$$target"; test -f vatra/py.typed; python3 -c 'from vatra import Site'
 
 test: setup client-tools ## Run the full test suite.
 	@if $(CARGO) nextest --version >/dev/null 2>&1; then \
@@ -183,7 +219,7 @@ fuzz: setup ## Fuzz the decoders. SECONDS_EACH=60 (per target), TARGET=all.
 
 check: setup ## Check formatting, lints, docs and the dependency policy without modifying files.
 	$(CARGO) fmt --all --check
-	@$(MAKE) --no-print-directory lints docs policy
+	@$(MAKE) --no-print-directory console-check python-check lints docs policy
 
 lints:
 	$(CARGO) clippy --locked --workspace --all-targets $(FEATURES) -- -D warnings
@@ -201,12 +237,14 @@ book: ## Build the documentation with mdBook, into target/book.
 	}
 	@mdbook build docs
 
-reference: setup ## Regenerate the CLI and configuration reference and the crate dependency table.
+reference: setup ## Regenerate the CLI and configuration reference, the crate dependency table and the Python client's types.
 	VATRA_UPDATE_REFERENCE=1 $(CARGO) test --locked --workspace $(FEATURES) --tests --quiet generated_reference_is_up_to_date
+	python3 $(PYTHON_CLIENT)/generate_types.py
 
-fix: setup ## Apply clippy's automatic fixes and format the code.
+fix: setup console-tools ## Apply clippy's automatic fixes and format the code.
 	$(CARGO) clippy --workspace --all-targets $(FEATURES) --fix --allow-dirty --allow-staged
 	$(CARGO) fmt --all
+	cd $(CONSOLE_DEV) && $(CONSOLE_BIN)/biome check --write $(CONSOLE_SOURCES)
 
 audit: setup deny-tool ## Check dependencies against the advisory database (requires network access).
 	$(CARGO) deny --locked check
