@@ -226,7 +226,7 @@ fn peer_edits_preserve_rest_of_config() {
     assert_eq!(changed, after.replace(&line(&last.mesh.to_string(), false), &line("node.example.org:4100", true)));
 
     // Reverting the address and removing the peer restores the original file.
-    set_peer(Some(&first.dir, theirs.certificate.certificate().key, &last.mesh.into()), false).unwrap();
+    set_peer(&first.dir, theirs.certificate.certificate().key, Some(&last.mesh.into()), false).unwrap();
     assert_eq!(fs::read_to_string(first.dir.join("node.toml")).unwrap(), after);
     remove_peer(&first.dir, theirs.certificate.certificate()).unwrap();
     assert_eq!(fs::read_to_string(first.dir.join("node.toml")).unwrap(), before);

@@ -250,13 +250,13 @@ fn tail_reconnects_from_last_cursor() {
                 "cursor": format!("s.{number}"), "data": alert(0xab, json!({"title": number.to_string()})),
             })
         };
-        match (request.path.as_str(), request.header("last-event-id")) {
-            ("/api/v1/stream.ndjson?from=start", None) => {
+        match request.path.as_str() {
+            "/api/v1/stream.ndjson?from=start" => {
                 FakeResponse::truncated(&format!("{}\n{}\n{{\"type", event(1), event(2)))
             }
-            (_, Some("s.2")) => FakeResponse::text(200, format!("{}\n", event(3))),
-            (_, Some("s.3")) => FakeResponse::json(410, &problem(410, "too old")),
-            (other, _) => FakeResponse::json(404, &problem(404, other)),
+            "/api/v1/stream.ndjson?cursor=s.2" => FakeResponse::text(200, format!("{}\n", event(3))),
+            "/api/v1/stream.ndjson?cursor=s.3" => FakeResponse::json(410, &problem(410, "too old")),
+            other => FakeResponse::json(404, &problem(404, other)),
         }
     });
     let output = vatra(&node, &["tail", "--from-start", "--json", "--count", "3"]);
@@ -301,9 +301,7 @@ fn response_to(method: &str, path: &str) -> Value {
         (_, ["alerts", _, "history"]) => json!({"items": [], "next": null, "total": 0}),
         ("GET", ["alerts", _]) => alert(0xab, json!({})),
         // A contact has the same metadata as an alert.
-        ("GET", ["contacts", _]) => {
-            alert(0xab, json!({"record": "contact", "name": "n"}))
-        }
+        ("GET", ["contacts", _]) => alert(0xab, json!({"record": "contact", "name": "n"})),
         _ => receipt(),
     }
 }
