@@ -2,6 +2,8 @@
 //!
 //! A draft creates a record, a patch edits a record, and a response draft edits the local member's response. This
 //! module does not depend on nodes, logs or clocks: callers pass in the context that it needs.
+//!
+//! A draft is validated as the patch that sets all its fields, so creation and update enforce the same rules.
 
 mod alert;
 mod alert_patch;
@@ -11,6 +13,7 @@ mod ops;
 mod parts;
 mod patched;
 mod response;
+mod rules;
 
 pub use crate::schema::check::DraftError;
 pub use alert::AlertDraft;

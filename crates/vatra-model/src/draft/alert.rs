@@ -11,12 +11,13 @@ use crate::change::{Create, IdSource, RecordKind, Value};
 use crate::class::Class;
 use crate::draft::ops::Ops;
 use crate::draft::parts::{AlertCreates, split_create};
-use crate::draft::{DraftError, json};
-use crate::exercise::{Exercise, NAME_PATTERN, TITLE_PREFIX};
+use crate::draft::patched::set_if_some;
+use crate::draft::{AlertPatch, DraftError, Patched, SetPatch, json, rules};
+use crate::exercise::{Exercise, NAME_PATTERN};
 use crate::ids::{MemberCode, RecordId};
 use crate::limits::{EXTERNAL_ID_BYTES_MAX, MEMBERS_MAX, RECORD_WRITERS_MAX};
 use crate::schema::alert_elements::{
-    Attachment, Element, Indicator, Reference, SourceState, TimelineEntry, Translation, write_element,
+    Attachment, Indicator, Reference, SourceState, TimelineEntry, Translation, write_element,
 };
 use crate::schema::check::{self, CheckResult};
 use crate::schema::enums::{Action, AlertKind, Certainty, Handling, Sector, Severity, Tlp, Urgency};
@@ -226,53 +227,50 @@ impl AlertDraft {
     /// # Errors
     /// Returns an error for the first invalid field.
     pub fn check(&self) -> CheckResult {
-        check::line("title", &self.title)?;
-        if self.sectors.is_empty() {
-            return Err(DraftError::new("sectors", "is empty", "specify at least one sector"));
-        }
-        check::count("sectors", self.sectors.len(), ELEMENTS_MAX)?;
+        self.to_patch().check()?;
         match &self.exercise {
             Some(name) => drop(Exercise::from_name(name)?),
-            None if self.title.starts_with(TITLE_PREFIX) => {
-                return Err(DraftError::new(
-                    "title",
-                    "begins with EXERCISE, but the alert does not belong to an exercise",
-                    "specify the exercise, or change the title",
-                ));
+            None => {
+                rules::real_title(&self.title)?;
+                audience::check_names(self.audience.as_deref(), self.tlp)?;
             }
-            None => audience::check_names(self.audience.as_deref(), self.tlp)?,
         }
         check::count("writers", self.writers.len(), RECORD_WRITERS_MAX)?;
-        if let Some(id) = &self.external_id {
-            check::token("external_id", id, EXTERNAL_ID_BYTES_MAX)?;
-        }
-        self.check_texts()?;
-        self.check_lists()
+        check::optional(&self.external_id, |id| check::token("external_id", id, EXTERNAL_ID_BYTES_MAX))
     }
 
-    fn check_texts(&self) -> CheckResult {
-        check::optional(&self.body, |text| check::text("body", text, BODY_BYTES_MAX))?;
-        check::optional(&self.instruction, |text| check::text("instruction", text, BODY_BYTES_MAX))?;
-        check::optional(&self.lang, |text| check::language("lang", text))?;
-        check::count("translations", self.translations.len(), ELEMENTS_MAX)?;
-        for (lang, translation) in &self.translations {
-            check_translation(lang, translation)?;
+    /// Returns the patch that sets every mutable field to its value in this draft.
+    fn to_patch(&self) -> AlertPatch {
+        let draft = self.clone();
+        AlertPatch {
+            title: Patched::To(draft.title),
+            severity: Patched::To(draft.severity),
+            tlp: Patched::To(draft.tlp),
+            status: Patched::Keep,
+            class: set_if_some(draft.class),
+            body: set_if_some(draft.body),
+            instruction: set_if_some(draft.instruction),
+            lang: set_if_some(draft.lang),
+            translations: draft.translations.into_iter().map(|(lang, text)| (lang, Some(text))).collect(),
+            urgency: set_if_some(draft.urgency),
+            certainty: set_if_some(draft.certainty),
+            confidence: set_if_some(draft.confidence),
+            effective: set_if_some(draft.effective),
+            onset: set_if_some(draft.onset),
+            expires: set_if_some(draft.expires),
+            sectors: SetPatch::Exactly(draft.sectors),
+            countries: SetPatch::Exactly(draft.countries),
+            classification: SetPatch::Exactly(draft.classification),
+            handling: SetPatch::Exactly(draft.handling),
+            references: SetPatch::Exactly(draft.references),
+            vulnerabilities: SetPatch::Exactly(draft.vulnerabilities),
+            indicators: SetPatch::Exactly(draft.indicators),
+            attachments: SetPatch::Exactly(draft.attachments),
+            timeline: SetPatch::Exactly(draft.timeline),
+            supersedes: SetPatch::Exactly(draft.supersedes),
+            related: SetPatch::Exactly(draft.related),
+            actions: SetPatch::Exactly(draft.actions),
         }
-        self.confidence.as_ref().map_or(Ok(()), |c| check::number("confidence", c, &0, &CONFIDENCE_MAX))
-    }
-
-    fn check_lists(&self) -> CheckResult {
-        check::each("countries", &self.countries, |text| check::country("", text))?;
-        check::each("classification", &self.classification, |text| check::classification("", text))?;
-        check::count("handling", self.handling.len(), ELEMENTS_MAX)?;
-        check::each("references", &self.references, Element::check)?;
-        check::each("vulnerabilities", &self.vulnerabilities, |text| check::id("", text))?;
-        check::each_up_to("indicators", &self.indicators, INDICATORS_TOTAL_MAX, Element::check)?;
-        check::each("attachments", &self.attachments, Element::check)?;
-        check::each("timeline", &self.timeline, Element::check)?;
-        check::count("supersedes", self.supersedes.len(), ELEMENTS_MAX)?;
-        check::count("related", self.related.len(), ELEMENTS_MAX)?;
-        check::count("actions", self.actions.len(), ELEMENTS_MAX)
     }
 
     /// Returns the class of the entry that will carry the alert.
@@ -358,12 +356,6 @@ impl AlertDraft {
         let (source, ops) = (id_source.source(), ops.into_all());
         split_create(owner, Create { kind: RecordKind::Alert, writers, id_source, ops, source, audience })
     }
-}
-
-pub(super) fn check_translation(lang: &str, translation: &Translation) -> CheckResult {
-    check::language("", lang)
-        .and_then(|()| translation.check())
-        .map_err(|error| error.within(lang).within("translations"))
 }
 
 /// Sorts and deduplicates `writers`, which must include `owner`. An empty list defaults to `owner`.

@@ -7,10 +7,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::change::{Op, Value};
 use crate::class::Class;
-use crate::draft::alert::check_translation;
 use crate::draft::ops::{OPS_MAX, Ops, check_fit, split_batches, time_value};
 use crate::draft::parts::{AlertChanges, StoredPart, patch_indicators};
-use crate::draft::{DraftError, Patched, SetPatch, json};
+use crate::draft::{DraftError, Patched, SetPatch, json, rules};
 use crate::ids::{MemberCode, RecordId};
 use crate::schema::alert_elements::{Attachment, Element, Indicator, Reference, TimelineEntry, Translation};
 use crate::schema::check::{self, CheckResult};
@@ -169,24 +168,33 @@ impl AlertPatch {
                 return Err(DraftError::new(field, "cannot be cleared", "provide a value or omit the field"));
             }
         }
-        let new = |patched: &Patched<String>| patched.as_new().cloned();
-        check::optional(&new(&self.title), |text| check::line("title", text))?;
-        check::optional(&new(&self.body), |text| check::text("body", text, BODY_BYTES_MAX))?;
-        check::optional(&new(&self.instruction), |text| check::text("instruction", text, BODY_BYTES_MAX))?;
-        check::optional(&new(&self.lang), |text| check::language("lang", text))?;
+        check::optional(&self.title.as_new(), |text| rules::readable_line("title", text))?;
+        check::optional(&self.body.as_new(), |text| check::text("body", text, BODY_BYTES_MAX))?;
+        check::optional(&self.instruction.as_new(), |text| check::text("instruction", text, BODY_BYTES_MAX))?;
+        check::optional(&self.lang.as_new(), |text| check::language("lang", text))?;
         self.confidence.as_new().map_or(Ok(()), |c| check::number("confidence", c, &0, &CONFIDENCE_MAX))?;
         for (lang, translation) in &self.translations {
             check::language(&format!("translations.{lang}"), lang)?;
             if let Some(translation) = translation {
-                check_translation(lang, translation)?;
+                let checked = translation.check().and_then(|()| rules::readable_line("title", &translation.title));
+                checked.map_err(|error| error.within(lang).within("translations"))?;
             }
         }
         self.check_lists()
     }
 
     fn check_lists(&self) -> CheckResult {
-        if self.sectors == SetPatch::Exactly(Vec::new()) {
-            return Err(DraftError::new("sectors", "is empty", "specify at least one sector"));
+        if let SetPatch::Exactly(sectors) = &self.sectors {
+            rules::set_size("sectors", sectors.len())?;
+        }
+        for (set, count) in [
+            ("translations", self.translations.values().flatten().count()),
+            ("handling", self.handling.added().len()),
+            ("supersedes", self.supersedes.added().len()),
+            ("related", self.related.added().len()),
+            ("actions", self.actions.added().len()),
+        ] {
+            rules::set_size(set, count)?;
         }
         if matches!(&self.timeline, SetPatch::Change { remove, .. } if !remove.is_empty()) {
             let problem = "is append-only, so entries cannot be removed";
@@ -239,15 +247,17 @@ impl AlertPatch {
     /// references.
     ///
     /// # Errors
-    /// Returns an error if a set has duplicate elements or would exceed its limit, or if the fields other than
-    /// indicators do not fit in one change.
+    /// Returns an error if a set has duplicate elements or would exceed its limit, if no sector would remain, if a
+    /// real alert would get the title of an exercise, or if the fields other than indicators do not fit in one change.
     pub fn into_changes(
         self,
         member: MemberCode,
         view: &AlertView,
         parts: &[StoredPart],
     ) -> Result<AlertChanges, DraftError> {
-        self.check_growth(view)?;
+        if view.exercise.is_none() {
+            check::optional(&self.title.as_new(), |title| rules::real_title(title))?;
+        }
         let mut ops = Ops::default();
         ops.patched("title", self.title, Value::Text);
         ops.patched("severity", self.severity, |value| Value::Text(value.to_string()));
@@ -263,36 +273,31 @@ impl AlertPatch {
                 None => ops.remove("translations", lang),
             }
         }
+        ops.check_resize("translations", view.translations.keys().cloned())?;
         ops.patched("urgency", self.urgency, |value| Value::Text(value.to_string()));
         ops.patched("certainty", self.certainty, |value| Value::Text(value.to_string()));
         ops.patched("confidence", self.confidence, Value::Int);
         ops.patched("effective", self.effective, time_value);
         ops.patched("onset", self.onset, time_value);
         ops.patched("expires", self.expires, time_value);
-        ops.patched_keys("sectors", texts_of(&self.sectors), &texts(&view.sectors));
-        ops.patched_keys("countries", self.countries, &view.countries);
-        ops.patched_keys("classification", self.classification, &view.classification);
-        ops.patched_keys("handling", texts_of(&self.handling), &texts(&view.handling));
+        ops.patched_keys("sectors", texts_of(&self.sectors), &texts(&view.sectors))?;
+        ops.patched_keys("countries", self.countries, &view.countries)?;
+        ops.patched_keys("classification", self.classification, &view.classification)?;
+        ops.patched_keys("handling", texts_of(&self.handling), &texts(&view.handling))?;
         ops.patched_elements("references", &self.references, &view.references)?;
-        ops.patched_keys("vulnerabilities", self.vulnerabilities, &view.vulnerabilities);
+        ops.patched_keys("vulnerabilities", self.vulnerabilities, &view.vulnerabilities)?;
         ops.patched_elements("attachments", &self.attachments, &view.attachments)?;
+        // The timeline has no total limit: it cannot be shortened, and cancelling an alert appends to it.
         ops.elements("timeline", self.timeline.added())?;
-        ops.patched_keys("supersedes", texts_of(&self.supersedes), &texts(&view.supersedes));
-        ops.patched_keys("related", texts_of(&self.related), &texts(&view.related));
-        ops.patched_keys("actions", texts_of(&self.actions), &texts(&view.actions));
+        ops.patched_keys("supersedes", texts_of(&self.supersedes), &texts(&view.supersedes))?;
+        ops.patched_keys("related", texts_of(&self.related), &texts(&view.related))?;
+        ops.patched_keys("actions", texts_of(&self.actions), &texts(&view.actions))?;
         let mut core = ops.into_all();
         check_fit(&core)?;
         let mut indicators = Vec::new();
         let parts = patch_indicators(member, view, parts, &self.indicators, &mut indicators)?;
         core.extend(indicators);
         Ok(AlertChanges { core: split_batches(core, OPS_MAX), parts })
-    }
-
-    fn check_growth(&self, view: &AlertView) -> CheckResult {
-        let grown = |patch: usize, exact: bool, now: usize| if exact { patch } else { patch + now };
-        let exact = matches!(self.references, SetPatch::Exactly(_));
-        let references = grown(self.references.added().len(), exact, view.references.len());
-        check::count("references", references, ELEMENTS_MAX)
     }
 }
 

@@ -8,7 +8,8 @@ use crate::change::{Create, IdSource, Op, RecordKind, Value};
 use crate::class::Class;
 
 use crate::draft::ops::{Ops, time_value};
-use crate::draft::{DraftError, Patched, SetPatch, json};
+use crate::draft::patched::set_if_some;
+use crate::draft::{DraftError, Patched, SetPatch, json, rules};
 use crate::ids::MemberCode;
 use crate::limits::{EXTERNAL_ID_BYTES_MAX, MEMBERS_MAX};
 use crate::schema::alert_elements::{Element, write_element};
@@ -208,10 +209,6 @@ fn check_time_zone(name: &str) -> CheckResult {
     ))
 }
 
-fn set_if_some<T>(value: Option<T>) -> Patched<T> {
-    value.map_or(Patched::Keep, Patched::To)
-}
-
 fn set_if_not_empty<T>(items: Vec<T>) -> SetPatch<T> {
     if items.is_empty() { SetPatch::Keep } else { SetPatch::Exactly(items) }
 }
@@ -368,7 +365,7 @@ impl ContactPatch {
             ("ti_status", &self.ti_status),
             ("tz", &self.tz),
         ] {
-            patched.as_new().map_or(Ok(()), |text| check::line(field, text))?;
+            patched.as_new().map_or(Ok(()), |text| rules::readable_line(field, text))?;
         }
         self.tz.as_new().map_or(Ok(()), |name| check_time_zone(name))?;
         for phone in self.phones.added() {
@@ -391,13 +388,14 @@ impl ContactPatch {
         check::each("chat", self.chat.added(), Element::check)?;
         check::each("keys", self.keys.added(), Element::check)?;
         check::each("shifts", self.shifts.added(), Element::check)?;
-        check::each("groups", self.groups.added(), |text| check::line("", text))
+        check::each("groups", self.groups.added(), |text| rules::readable_line("", text))
     }
 
     /// Converts the patch to the operations of an edit based on `view`.
     ///
     /// # Errors
-    /// Returns an error if a set has duplicate elements or the patch does not fit in one change.
+    /// Returns an error if a set has duplicate elements or would exceed its limit, or if the patch does not fit in one
+    /// change.
     pub fn into_ops(self, view: &ContactView) -> Result<Vec<Op>, DraftError> {
         self.into_ops_on(Some(view))
     }
@@ -413,7 +411,7 @@ impl ContactPatch {
         ops.patched("team_type", self.team_type, Value::Text);
         ops.patched("ti_status", self.ti_status, Value::Text);
         ops.patched("constituency", self.constituency, Value::Text);
-        ops.patched_keys("languages", self.languages, view.map_or(&[], |view| &view.languages));
+        ops.patched_keys("languages", self.languages, view.map_or(&[], |view| &view.languages))?;
         ops.patched_elements("phones", &self.phones, view.map_or(&[], |view| &view.phones))?;
         ops.patched_elements("emails", &self.emails, view.map_or(&[], |view| &view.emails))?;
         ops.patched_elements("chat", &self.chat, view.map_or(&[], |view| &view.chat))?;
@@ -424,7 +422,7 @@ impl ContactPatch {
         ops.patched_elements("shifts", &self.shifts, view.map_or(&[], |view| &view.shifts))?;
         ops.patched("tlp", self.tlp, |value| Value::Text(value.to_string()));
         ops.patched("tlp_clearance", self.tlp_clearance, |value| Value::Text(value.to_string()));
-        ops.patched_keys("groups", self.groups, view.map_or(&[], |view| &view.groups));
+        ops.patched_keys("groups", self.groups, view.map_or(&[], |view| &view.groups))?;
         ops.patched("valid_from", self.valid_from, time_value);
         ops.patched("valid_until", self.valid_until, time_value);
         ops.patched("last_verified", self.last_verified, time_value);

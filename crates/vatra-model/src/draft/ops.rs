@@ -1,11 +1,11 @@
 //! Builder that converts draft and patch fields to operations. Creates only add values; patches also clear and remove.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
 use crate::change::{Op, Value};
-use crate::draft::{DraftError, Patched, SetPatch};
+use crate::draft::{DraftError, Patched, SetPatch, rules};
 use crate::limits::{CHANGE_BYTES_MAX, CHANGE_OPS_MAX};
 use crate::schema::alert_elements::{Keyed, write_element};
 use crate::schema::check::CheckResult;
@@ -92,9 +92,9 @@ impl Ops {
     }
 
     /// Adds the operations that patch a set of keys whose content is `current`.
-    pub(super) fn patched_keys(&mut self, set: &str, patch: SetPatch<String>, current: &[String]) {
+    pub(super) fn patched_keys(&mut self, set: &str, patch: SetPatch<String>, current: &[String]) -> CheckResult {
         let (add, remove) = match patch {
-            SetPatch::Keep => return,
+            SetPatch::Keep => return Ok(()),
             SetPatch::Exactly(new) => {
                 let remove = current.iter().filter(|key| !new.contains(key)).cloned().collect();
                 (new.into_iter().filter(|key| !current.contains(key)).collect(), remove)
@@ -105,6 +105,7 @@ impl Ops {
             self.remove(set, key);
         }
         self.keys(set, add);
+        self.check_resize(set, current.iter().cloned())
     }
 
     /// Adds the operations that patch a set of structured elements whose content is `current`.
@@ -118,12 +119,12 @@ impl Ops {
         T: Keyed + PartialEq,
     {
         match patch {
-            SetPatch::Keep => Ok(()),
+            SetPatch::Keep => return Ok(()),
             SetPatch::Change { add, remove } => {
                 for key in remove {
                     self.remove(set, T::normalize_key(key));
                 }
-                self.elements(set, add)
+                self.elements(set, add)?;
             }
             SetPatch::Exactly(new) => {
                 let mut missing: BTreeMap<String, &T> = current.iter().map(|item| (item.key(), item)).collect();
@@ -142,9 +143,23 @@ impl Ops {
                 for key in missing.into_keys() {
                     self.remove(set, key);
                 }
-                Ok(())
             }
         }
+        self.check_resize(set, current.iter().map(Keyed::key))
+    }
+
+    /// Checks the size that `set` will have once the operations are applied to its `current` keys.
+    pub(super) fn check_resize(&self, set: &str, current: impl Iterator<Item = String>) -> CheckResult {
+        let mut keys = BTreeSet::from_iter(current);
+        let before = keys.len();
+        for op in &self.0 {
+            match op {
+                Op::Add { set: name, key, .. } if name == set => keys.insert(key.clone()),
+                Op::Remove { set: name, key } if name == set => keys.remove(key),
+                _ => continue,
+            };
+        }
+        rules::set_resize(set, before, keys.len())
     }
 
     /// Returns the operations, or an error if they do not fit in one change.

@@ -38,6 +38,11 @@ impl<T> Patched<T> {
     }
 }
 
+/// Returns the patch that assigns `value`, or keeps the current value if there is none.
+pub(super) fn set_if_some<T>(value: Option<T>) -> Patched<T> {
+    value.map_or(Patched::Keep, Patched::To)
+}
+
 impl<T> From<T> for Patched<T> {
     fn from(value: T) -> Self {
         Patched::To(value)

@@ -14,3 +14,4 @@ mod merge_rules;
 mod parts;
 mod source;
 mod unedited;
+mod validation;
