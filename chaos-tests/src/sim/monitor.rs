@@ -59,8 +59,8 @@ impl Monitor {
         self.recoveries[node].on_write(at);
     }
 
-    pub(crate) fn on_write_completed(&mut self, node: usize, token: u64, at: u64) {
-        self.writes[node].complete(token, at);
+    pub(crate) fn on_write_completed(&mut self, node: usize, token: u64) {
+        self.writes[node].complete(token);
     }
 
     /// Restarts the latency timers of the node's pending writes, so that the time until now does not count.

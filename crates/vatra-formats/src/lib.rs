@@ -48,8 +48,6 @@
 pub mod export;
 pub mod import;
 
-pub mod cloudevents;
-
 pub use import::{
     Catalogue, Format, ImportDefaults, ImportProblem, Imported, ImportedItem, Importer, ItemLocation, ProblemCause,
     detect, import,

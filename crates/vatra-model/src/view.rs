@@ -133,15 +133,6 @@ impl View {
         }
     }
 
-    /// Returns the part view if the record is a part.
-    #[must_use]
-    pub fn as_part(&self) -> Option<&PartView> {
-        match self {
-            View::Part(part) => Some(part),
-            View::Alert(_) | View::Contact(_) => None,
-        }
-    }
-
     /// Returns the expiry time of an alert or the end of a contact's validity, if set.
     #[must_use]
     pub fn expires(&self) -> Option<WallMs> {

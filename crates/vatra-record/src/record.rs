@@ -360,12 +360,6 @@ impl Record {
         self.sections.values().any(|section| section.graph.contains(change))
     }
 
-    /// Returns whether a change is buffered in a section, waiting for its dependencies.
-    #[must_use]
-    pub fn is_waiting(&self, section: SectionId, change: &ChangeId) -> bool {
-        self.sections.get(&section).is_some_and(|section| section.waiting.contains_key(change))
-    }
-
     /// Returns the number of buffered changes.
     #[must_use]
     pub fn waiting_count(&self) -> usize {

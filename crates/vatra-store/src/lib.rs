@@ -75,4 +75,4 @@ pub use rows::{EntryRow, IdRow, MetaKey, StrayRow, StreamRow};
 pub use scrub::{CORRUPT_ROWS_MAX, ScrubReport};
 pub use snapshot::{Counts, ReadError, SmallRows, Snapshot};
 pub use space::Space;
-pub use store::{CACHE_BYTES_DEFAULT, OpenOptions, RebuildError, Store, StoreHealth};
+pub use store::{CACHE_BYTES_DEFAULT, OpenOptions, Store, StoreHealth};

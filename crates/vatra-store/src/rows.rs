@@ -80,8 +80,8 @@ pub struct IdRow {
 }
 
 impl IdRow {
-    /// Flag in `flags[0]`: the record has a document row. It is the only flag that [`crate::Store::rebuild_ids`]
-    /// restores.
+    /// Flag in `flags[0]`: the record has a document row. It is the only flag that is restored when a corrupt ID
+    /// row is rebuilt from the stream.
     pub const HAS_DOCUMENT: u8 = 1;
     /// A tombstone. In a commit, it deletes the record's ID row and document.
     pub const DELETED: IdRow = IdRow { created: Position(0), latest: Position(0), flags: [0xff; 8] };

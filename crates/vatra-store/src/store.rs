@@ -4,10 +4,9 @@ use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::Arc;
 
-use thiserror::Error;
 use vatra_model::{Position, RecordId};
 
-use crate::commit::{COMMIT_CHANGES_MAX, Commit, CommitError};
+use crate::commit::{Commit, CommitError};
 use crate::compression::{CompressEntry, CompressingEngine};
 use crate::corruption::verify_checksum;
 use crate::directory::{OpenError, StoreDirectory};
@@ -135,31 +134,6 @@ impl Store {
         Ok(())
     }
 
-    /// Rebuilds the ID and history rows that are missing, corrupt or behind the stream. Returns the number of ID rows.
-    ///
-    /// Reads the whole stream. Of the ID row flags, only [`crate::IdRow::HAS_DOCUMENT`] is restored.
-    ///
-    /// # Errors
-    /// See [`RebuildError`].
-    pub fn rebuild_ids(&mut self) -> Result<usize, RebuildError> {
-        let missing = missing_ids(&self.reader().snapshot()?)?;
-        let ids: Vec<_> = missing.ids.into_iter().collect();
-        let mut history = missing.history.as_slice();
-        for group in ids.chunks(COMMIT_CHANGES_MAX) {
-            let mut batch = Batch::new();
-            let positions;
-            (positions, history) = history.split_at(history.len().min(COMMIT_CHANGES_MAX));
-            put_history(&mut batch, positions);
-            self.commit_with_ids(group, &mut batch)?;
-        }
-        for positions in history.chunks(COMMIT_CHANGES_MAX) {
-            let mut batch = Batch::new();
-            put_history(&mut batch, positions);
-            self.commit_with_ids(&[], &mut batch)?;
-        }
-        Ok(ids.len())
-    }
-
     fn commit_with_ids(&mut self, ids: &[(RecordId, IdRow)], batch: &mut Batch) -> Result<(), CommitError> {
         let recent = &self.shared.recent;
         if !ids.is_empty() {
@@ -211,17 +185,6 @@ impl Store {
     pub fn health(&self) -> StoreHealth {
         self.shared.engine.health()
     }
-}
-
-/// An error returned by [`Store::rebuild_ids`].
-#[derive(Debug, Error)]
-pub enum RebuildError {
-    /// Reading the stream failed. The store is unchanged.
-    #[error("failed to read the stream: {0}")]
-    Read(#[from] ReadError),
-    /// Writing rows failed. Some may have been written, and a retry continues from there.
-    #[error("failed to write ID rows: {0}")]
-    Commit(#[from] CommitError),
 }
 
 fn put_history(batch: &mut Batch, positions: &[(RecordId, Position)]) {

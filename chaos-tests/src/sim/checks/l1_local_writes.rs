@@ -8,14 +8,11 @@ use crate::sim::world::World;
 
 /// Maximum latency of a write, in microseconds.
 pub const RESPONSE_US_MAX: u64 = 1_000_000;
-/// Maximum number of latency samples kept per node.
-const SAMPLES_MAX: usize = 100_000;
 
-/// Pending writes and write latencies of one node.
+/// Pending writes of one node.
 #[derive(Debug, Default)]
 pub struct Writes {
     pending: BTreeMap<u64, u64>,
-    latencies_us: Vec<u32>,
 }
 
 impl Writes {
@@ -24,12 +21,9 @@ impl Writes {
         self.pending.insert(token, at);
     }
 
-    /// Records the response to write `token` and samples its latency.
-    pub fn complete(&mut self, token: u64, at: u64) {
-        let Some(started) = self.pending.remove(&token) else { return };
-        if self.latencies_us.len() < SAMPLES_MAX {
-            self.latencies_us.push(u32::try_from(at - started).unwrap_or(u32::MAX));
-        }
+    /// Records the response to write `token`.
+    pub fn complete(&mut self, token: u64) {
+        self.pending.remove(&token);
     }
 
     /// Restarts the timers of all pending writes at `at`.
@@ -40,14 +34,6 @@ impl Writes {
     /// Discards the pending writes, after the process has exited.
     pub fn clear_pending(&mut self) {
         self.pending.clear();
-    }
-
-    /// Returns the `permille` quantile of write latency in microseconds, or `None` if there are no samples.
-    #[must_use]
-    pub fn quantile_us(&self, permille: usize) -> Option<u32> {
-        let mut times = self.latencies_us.clone();
-        times.sort_unstable();
-        times.get((times.len().checked_sub(1)? * permille) / 1_000).copied()
     }
 }
 
@@ -78,7 +64,7 @@ impl World {
     /// write.
     pub(crate) fn check_rejection(&mut self, index: usize, token: u64, error: &LocalError) {
         let now = self.now_us();
-        self.monitor.on_write_completed(index, token, now);
+        self.monitor.on_write_completed(index, token);
         let node = &self.nodes[index];
         let has_disk_fault = node.disk.is_full || node.disk.has_corrupt_index || now < node.degraded_until_us;
         let is_node_failure = match error {

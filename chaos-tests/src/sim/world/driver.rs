@@ -227,7 +227,7 @@ impl World {
             match result {
                 Ok(receipt) => {
                     self.tally.acknowledged += 1;
-                    self.monitor.on_write_completed(index, call, self.now_us);
+                    self.monitor.on_write_completed(index, call);
                     self.monitor.recoveries[index].acknowledge();
                     let (log, seq, node) = (receipt.log, receipt.seq, &mut self.nodes[index]);
                     match node.disk.durable().hash(log, seq.0) {

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use vatra_api_types::Role;
-use vatra_formats::cloudevents::CloudEvent;
 use vatra_stream::HubConfig;
 
 use crate::harness::{Server, TestConfig};
@@ -62,8 +61,12 @@ fn sse_and_ndjson_carry_same_cloud_events() {
     let kinds: Vec<&Value> = sse.iter().map(|event| &event["type"]).collect();
     assert_eq!(kinds, ["vatra.alert.created", "vatra.alert.cancelled"]);
     for event in sse {
-        let parsed: CloudEvent<Value> = serde_json::from_value(event.clone()).unwrap();
-        assert_eq!((parsed.subject.as_deref(), parsed.data.unwrap()["id"].as_str()), (Some(&*id), Some(&*id)));
+        assert_eq!((event["subject"].as_str(), event["data"]["id"].as_str()), (Some(&*id), Some(&*id)));
+        // The attributes that CloudEvents 1.0 requires, and its rule for attribute names.
+        assert_eq!(event["specversion"], "1.0");
+        assert!(["id", "source", "type"].iter().all(|name| event[name].as_str().is_some_and(|text| !text.is_empty())));
+        let mut names = event.as_object().unwrap().keys();
+        assert!(names.all(|name| name.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit())), "{event}");
     }
 }
 

@@ -86,11 +86,6 @@ impl MemoryDisk {
         self.lock().sync_is_held = held;
     }
 
-    /// Commits a batch that a crash may lose until [`MemoryDisk::sync`] is called.
-    pub fn commit_unsynced(&self, batch: &Batch) {
-        self.lock().apply(batch);
-    }
-
     /// Makes all commits so far durable.
     pub fn sync(&self) {
         self.lock().unsynced.clear();
@@ -121,11 +116,6 @@ impl MemoryDisk {
                 }
             }
         }
-    }
-
-    /// Simulates a power failure that loses every unsynced batch.
-    pub fn crash_losing_unsynced(&self) {
-        self.crash(&mut |_| false);
     }
 
     /// Copies the disk's contents, as a backup or a cloned host would.

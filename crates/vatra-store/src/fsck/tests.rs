@@ -124,7 +124,7 @@ fn corrupt_id_rows_are_rebuilt_on_open() {
 }
 
 #[test]
-fn id_and_history_rows_are_rebuilt_from_stream() {
+fn missing_id_and_history_rows_are_reported() {
     use crate::engine::{Batch, Engine};
     let (disk, store) = populated_store();
     drop(store);
@@ -135,16 +135,9 @@ fn id_and_history_rows_are_rebuilt_from_stream() {
         }
     }
     disk.open().commit(&batch).unwrap();
-    let mut store = Store::open_memory(&disk).unwrap();
+    let store = Store::open_memory(&disk).unwrap();
     assert_eq!(store.reader().id(record(3)).unwrap(), None);
     assert!(!verify(&store.reader(), &mut ()).unwrap().is_clean());
-    assert_eq!(store.rebuild_ids().unwrap(), 6);
-    let report = verify(&store.reader(), &mut ()).unwrap();
-    assert!(report.is_clean(), "{:?}", report.findings);
-    let id = store.reader().id(record(3)).unwrap().unwrap();
-    assert_eq!(id, IdRow { created: Position(3), latest: Position(7), flags: [1, 0, 0, 0, 0, 0, 0, 0] });
-    assert_eq!(store.reader().history(record(3), Position(0), 9).unwrap(), [Position(3), Position(7)]);
-    assert_eq!(store.rebuild_ids().unwrap(), 0, "no rows must be missing after the rebuild");
 }
 
 #[test]
