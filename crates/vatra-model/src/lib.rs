@@ -63,6 +63,7 @@
 pub mod ids;
 
 pub mod class;
+pub mod range;
 pub mod time;
 
 pub mod keys;
@@ -104,4 +105,5 @@ pub use ids::{
     RootKey, Seq,
 };
 pub use keys::{InjectedScheme, Public, Scheme, Secret, SignatureBytes, VerifyError};
+pub use range::SeqRange;
 pub use time::{Hlc, MonoMs, WallMs};

@@ -15,6 +15,7 @@ use crate::class::Class;
 use crate::fork::{ForkProof, SignedHeader};
 use crate::ids::{EntryHash, Incarnation, LogId};
 use crate::limits::{ENTRY_BYTES_MAX, FRAME_BYTES_MAX};
+use crate::range::SeqRange;
 use crate::time::WallMs;
 
 pub use beacon::{BEACON_ADDRESSES_MAX, Beacon, Neighbour, SignedBeacon};
@@ -207,6 +208,14 @@ pub struct Want {
     pub classes: WantClasses,
     /// Uncompressed bytes after which the server stops and sets `more` in [`Message::Done`].
     pub budget: u32,
+}
+
+impl Want {
+    /// Returns the requested sequence numbers.
+    #[must_use]
+    pub fn range(&self) -> SeqRange {
+        SeqRange::new(self.from, self.to)
+    }
 }
 
 /// Class filter of a [`Want`].

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::{LogId, Seq};
+use crate::{LogId, Seq, SeqRange};
 
 /// Number of points per entry: one for each possible change, and the last one for the header.
 const POINTS: u64 = 512;
@@ -150,15 +150,16 @@ impl Pruned {
         self.ranges_from(log, seq).next().map(|(from, _)| seq.max(from / POINTS))
     }
 
-    /// Returns the half-open ranges of entries within `from..to` that are not fully pruned.
+    /// Returns the ranges of entries within `range` that are not fully pruned.
     #[must_use]
-    pub fn kept(&self, log: LogId, (mut from, to): (u64, u64)) -> Vec<(u64, u64)> {
+    pub fn kept(&self, log: LogId, range: SeqRange) -> Vec<SeqRange> {
+        let SeqRange { mut from, to } = range;
         let mut kept = Vec::new();
         let gone = self.ranges_from(log, from).map(|(from, to)| (from.div_ceil(POINTS), to / POINTS));
         for (begin, end) in
             gone.take_while(|(begin, _)| *begin < to).filter(|(begin, end)| begin < end).chain([(to, to)])
         {
-            kept.extend((from < begin).then_some((from, begin)));
+            kept.extend((from < begin).then_some(SeqRange::new(from, begin)));
             from = end;
         }
         kept
@@ -192,7 +193,7 @@ mod tests {
             let has = |seq, index| ranges.iter().any(|(_, from, to)| (*from..*to).contains(&point(seq, index)));
             let kept = Vec::from_iter((from..13).filter(|seq| !(0..POINTS).all(|index| has(*seq, index))));
             prop_assert_eq!(forward.next_kept(log, from), kept[0]);
-            prop_assert_eq!(Vec::from_iter(forward.kept(log, (from, 13)).into_iter().flat_map(|(from, to)| from..to)), kept);
+            prop_assert_eq!(Vec::from_iter(forward.kept(log, SeqRange::new(from, 13)).into_iter().flat_map(|kept| kept.from..kept.to)), kept);
             prop_assert_eq!(forward.next_touched(log, from), (from..13).find(|seq| (0..POINTS).any(|index| has(*seq, index))));
         }
     }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use vatra_model::erasure::DeletionProgress;
 use vatra_model::limits::STRAYS_MAX;
-use vatra_model::{Change, CheckedEntry, LogId, RecordId, RecordKind, Seq, record_id};
+use vatra_model::{Change, CheckedEntry, LogId, RecordId, RecordKind, Seq, SeqRange, record_id};
 use vatra_store::{PageLimits, ReadError, Snapshot, StreamRow};
 use vatra_stream::{EventType, StoredEvent};
 
@@ -105,7 +105,8 @@ impl Projector {
             let ends =
                 origins.end_of(&log).map(|end| end.height()).into_iter().chain(origins.forks().get(&log).copied());
             let absent_to = ends.fold(if entries.is_empty() { done } else { done - 1 }, u64::min);
-            for (from, to) in round.ledger.for_member(origin.member).pruned.kept(log, (from, absent_to)) {
+            let absent = SeqRange::new(from, absent_to);
+            for SeqRange { from, to } in round.ledger.for_member(origin.member).pruned.kept(log, absent) {
                 self.progress_mut(round).missing.insert_entries(log, from, to);
             }
             for entry in entries {

@@ -8,9 +8,9 @@ use std::collections::BTreeSet;
 
 use vatra_model::limits::AHEAD_ENTRIES_MAX;
 use vatra_model::wire::{Want, WantClasses};
-use vatra_model::{LogId, MemberCode, MonoMs, NodeKey};
+use vatra_model::{LogId, MemberCode, MonoMs, NodeKey, SeqRange};
 
-use super::ranges::{newest, without};
+use super::ranges::{newest, oldest, without};
 use super::urgent::UrgentCoverage;
 use super::{Fetch, Fetcher};
 use crate::input::{Effect, Now};
@@ -40,7 +40,7 @@ pub(crate) struct FetchState {
     grace: Option<GracePeriod>,
     pub(crate) urgent: UrgentCoverage,
     /// Ranges whose urgent entries have been requested but whose other entries have not.
-    sweeps: Vec<(u64, u64)>,
+    sweeps: Vec<SeqRange>,
     /// The height up to which ranges have been added to `sweeps`.
     swept_to: u64,
     /// The time of the last request for this log. The log that has waited longest is requested first.
@@ -58,27 +58,21 @@ struct GracePeriod {
 
 impl FetchState {
     /// Queues a sweep for a range whose urgent entries were just requested, omitting long runs of stored entries.
-    fn begin_sweep(&mut self, (from, to): (u64, u64), state: Option<&LogState>) {
-        let from = from.max(self.swept_to);
+    fn begin_sweep(&mut self, range: SeqRange, state: Option<&LogState>) {
+        let (from, to) = (range.from.max(self.swept_to), range.to);
         if from < to {
             match state {
                 Some(state) => self.sweeps.extend(coalesce_gaps(state.gaps(from, to))),
-                None => self.sweeps.push((from, to)),
+                None => self.sweeps.push(SeqRange::new(from, to)),
             }
             self.swept_to = to;
         }
     }
 
     /// Returns the next range to sweep between our height and the peer's, taken from the oldest or the newest end.
-    fn next_sweep(&self, height: u64, top: u64, max_entries: u64, oldest: bool) -> Option<(u64, u64)> {
-        let clipped = self.sweeps.iter().map(|(from, to)| ((*from).max(height), (*to).min(top)));
-        let open = clipped.filter(|(from, to)| from < to);
-        if oldest {
-            let (from, to) = open.min()?;
-            Some((from, to.min(from.saturating_add(max_entries))))
-        } else {
-            newest(open.collect(), max_entries)
-        }
+    fn next_sweep(&self, height: u64, top: u64, max_entries: u64, oldest_first: bool) -> Option<SeqRange> {
+        let open = self.sweeps.iter().map(|sweep| sweep.intersection(SeqRange::new(height, top))).collect();
+        if oldest_first { oldest(open, max_entries) } else { newest(open, max_entries) }
     }
 
     /// Records that a request completed or was cancelled. The unserved remainder of a sweep is queued again.
@@ -86,7 +80,7 @@ impl FetchState {
         self.urgent.record_response(request, is_whole, by);
         let served_to = if is_whole { request.want.to } else { request.next.min(request.want.to) };
         if request.want.classes == WantClasses::Rest && served_to < request.want.to {
-            self.sweeps.push((served_to, request.want.to));
+            self.sweeps.push(SeqRange::new(served_to, request.want.to));
         }
     }
 
@@ -109,7 +103,7 @@ impl FetchState {
         };
     }
 
-    fn remove_sweep(&mut self, range: (u64, u64)) {
+    fn remove_sweep(&mut self, range: SeqRange) {
         self.sweeps = without(std::mem::take(&mut self.sweeps), range);
     }
 }
@@ -296,14 +290,14 @@ impl Fetcher<'_> {
             let part = if urgent { self.urgent_range(&log, top, &key) } else { self.next_range(&log, top, peer) };
             part.map(|part| (key, part))
         });
-        let (key, ((from, to), classes)) = found?;
+        let (key, (range @ SeqRange { from, to }, classes)) = found?;
         let budget = self.peers.get(&key)?.requests.budget();
         self.peers.request(now, key, Want { request: 0, log, from, to, classes, budget }, effects)?;
         let fetch = self.fetch.states.entry(log).or_default();
         fetch.last_requested = now.mono;
         match classes {
-            WantClasses::Priority | WantClasses::Urgent => fetch.begin_sweep((from, to), self.logs.get(&log)),
-            WantClasses::Rest => fetch.remove_sweep((from, to)),
+            WantClasses::Priority | WantClasses::Urgent => fetch.begin_sweep(range, self.logs.get(&log)),
+            WantClasses::Rest => fetch.remove_sweep(range),
             WantClasses::Flash | WantClasses::All => {}
         }
         Some(key)
@@ -323,7 +317,7 @@ impl Fetcher<'_> {
     ///
     /// The newest range is preferred, or the oldest if many entries are stored or expected beyond the gap. Sweeps take
     /// precedence, because they skip the urgent entries that have already arrived.
-    fn next_range(&self, log: &LogId, top: u64, peer: &Peer) -> Option<((u64, u64), WantClasses)> {
+    fn next_range(&self, log: &LogId, top: u64, peer: &Peer) -> Option<(SeqRange, WantClasses)> {
         if self.logs.is_blocked(log) {
             return None;
         }
@@ -347,29 +341,26 @@ impl Fetcher<'_> {
             return Some((sweep, WantClasses::Rest));
         }
         let mut gaps = match state {
-            None => vec![(0, top)],
+            None => vec![SeqRange::new(0, top)],
             Some(state) if oldest_first => state.gaps(0, top).take(GAPS_MAX).collect(),
             Some(state) => state.gaps(0, top).rev().take(GAPS_MAX).collect(),
         };
-        let excluded = in_flight.iter().map(|want| (want.from, want.to)).chain(fetch.sweeps.iter().copied());
+        let excluded = in_flight.iter().map(Want::range).chain(fetch.sweeps.iter().copied());
         for excluded in excluded {
             gaps = without(gaps, excluded);
         }
-        if oldest_first {
-            let (from, to) = gaps.into_iter().filter(|(from, to)| from < to).min()?;
-            return Some(((from, to.min(from.saturating_add(max_entries))), WantClasses::All));
-        }
-        Some((newest(gaps, max_entries)?, WantClasses::All))
+        let range = if oldest_first { oldest(gaps, max_entries) } else { newest(gaps, max_entries) };
+        Some((range?, WantClasses::All))
     }
 }
 
 /// Merges gaps that are separated by fewer than `STORED_RUN_MIN` stored entries.
-fn coalesce_gaps(gaps: impl Iterator<Item = (u64, u64)>) -> Vec<(u64, u64)> {
-    let mut sweeps: Vec<(u64, u64)> = Vec::new();
-    for (from, to) in gaps {
+fn coalesce_gaps(gaps: impl Iterator<Item = SeqRange>) -> Vec<SeqRange> {
+    let mut sweeps: Vec<SeqRange> = Vec::new();
+    for gap in gaps {
         match sweeps.last_mut() {
-            Some(last) if from - last.1 < STORED_RUN_MIN => last.1 = to,
-            _ => sweeps.push((from, to)),
+            Some(last) if gap.from - last.to < STORED_RUN_MIN => last.to = gap.to,
+            _ => sweeps.push(gap),
         }
     }
     sweeps

@@ -1,4 +1,6 @@
-//! Operations on half-open ranges of sequence numbers, written `(from, to)`.
+//! Sets of sequence number ranges, and the choice of the range to request next.
+
+use vatra_model::SeqRange;
 
 /// Maximum number of ranges in a `Ranges` set.
 const RANGES_MAX: usize = 64;
@@ -7,76 +9,76 @@ const WINDOW_ENTRIES: u64 = 4096;
 
 /// A bounded, sorted set of ranges that neither overlap nor touch.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Ranges(pub(crate) Vec<(u64, u64)>);
+pub(crate) struct Ranges(pub(crate) Vec<SeqRange>);
 
 impl Ranges {
     /// Inserts a range, merging it with any that it overlaps or touches.
-    pub(crate) fn add(&mut self, (from, to): (u64, u64)) {
-        if from >= to {
+    pub(crate) fn add(&mut self, mut range: SeqRange) {
+        if range.is_empty() {
             return;
         }
-        let (touching, mut apart): (Vec<_>, Vec<_>) = self.0.iter().partition(|(a, b)| *a <= to && from <= *b);
-        let from = touching.iter().map(|(a, _)| *a).fold(from, u64::min);
-        let to = touching.iter().map(|(_, b)| *b).fold(to, u64::max);
-        apart.push((from, to));
-        apart.sort_unstable();
-        if apart.len() > RANGES_MAX {
-            // Evicting the oldest range is safe: it is only requested again.
-            apart.remove(0);
+        let first = self.0.partition_point(|other| other.to < range.from);
+        let end = self.0.partition_point(|other| other.from <= range.to);
+        for other in self.0.drain(first..end) {
+            range = SeqRange::new(range.from.min(other.from), range.to.max(other.to));
         }
-        self.0 = apart;
+        self.0.insert(first, range);
+        if self.0.len() > RANGES_MAX {
+            // Evicting the oldest range is safe: it is only requested again.
+            self.0.remove(0);
+        }
     }
+}
+
+/// Returns the first missing run of `ranges`, truncated to `max_entries`.
+pub(crate) fn oldest(ranges: Vec<SeqRange>, max_entries: u64) -> Option<SeqRange> {
+    Some(ranges.into_iter().filter(|range| !range.is_empty()).min()?.truncated(max_entries))
 }
 
 /// Returns the first missing run in the newest window of `ranges`, truncated to `max_entries`.
 ///
 /// Entries within the window are fetched in ascending order, so that the height grows as they arrive and can be
 /// announced to other peers.
-pub(crate) fn newest(mut ranges: Vec<(u64, u64)>, max_entries: u64) -> Option<(u64, u64)> {
-    ranges.retain(|(from, to)| from < to);
-    let part = ranges.iter().map(|(_, to)| *to).max()?.saturating_sub(WINDOW_ENTRIES);
-    let (from, to) = ranges.into_iter().filter(|(_, to)| *to > part).min()?;
-    let from = from.max(part);
-    Some((from, to.min(from.saturating_add(max_entries))))
+pub(crate) fn newest(mut ranges: Vec<SeqRange>, max_entries: u64) -> Option<SeqRange> {
+    ranges.retain(|range| !range.is_empty());
+    let end = ranges.iter().map(|range| range.to).max()?;
+    let window = SeqRange::new(end.saturating_sub(WINDOW_ENTRIES), end);
+    let first = ranges.into_iter().filter(|range| range.to > window.from).min()?;
+    Some(first.intersection(window).truncated(max_entries))
 }
 
 /// Removes `cut` from each range.
-pub(crate) fn without(ranges: Vec<(u64, u64)>, cut: (u64, u64)) -> Vec<(u64, u64)> {
-    ranges.into_iter().flat_map(|range| subtract(range, cut)).collect()
-}
-
-/// Returns the non-empty parts of the first range that the second does not cover.
-fn subtract((from, to): (u64, u64), (cut_from, cut_to): (u64, u64)) -> Vec<(u64, u64)> {
-    let parts = [(from, to.min(cut_from)), (from.max(cut_to), to)];
-    parts.into_iter().filter(|(from, to)| from < to).collect()
+pub(crate) fn without(ranges: Vec<SeqRange>, cut: SeqRange) -> Vec<SeqRange> {
+    ranges.into_iter().flat_map(|range| range.without(cut)).collect()
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Ranges, newest, subtract};
+    use super::*;
 
     #[test]
     fn newest_window_is_requested_first_in_ascending_order() {
-        assert_eq!(newest(vec![(0, 10_000)], 100), Some((5_904, 6_004)));
-        assert_eq!(newest(vec![(0, 5_904), (6_004, 10_000)], 5_000), Some((6_004, 10_000)));
-        assert_eq!(newest(vec![(0, 10), (20, 30)], 100), Some((0, 10)), "a truncated response is resumed first");
-        assert_eq!(newest(vec![(5, 5)], 100), None);
+        let range = SeqRange::new;
+        assert_eq!(newest(vec![range(0, 10_000)], 100), Some(range(5_904, 6_004)));
+        assert_eq!(newest(vec![range(0, 5_904), range(6_004, 10_000)], 5_000), Some(range(6_004, 10_000)));
+        let resumed = newest(vec![range(0, 10), range(20, 30)], 100);
+        assert_eq!(resumed, Some(range(0, 10)), "a truncated response is resumed first");
+        assert_eq!(newest(vec![range(5, 5)], 100), None);
     }
 
     #[test]
     fn adjacent_ranges_merge() {
         let mut ranges = Ranges::default();
-        for range in [(10, 20), (30, 40), (5, 5), (20, 30), (50, 60)] {
-            ranges.add(range);
+        for (from, to) in [(10, 20), (30, 40), (5, 5), (20, 30), (50, 60)] {
+            ranges.add(SeqRange::new(from, to));
         }
-        assert_eq!(ranges.0, [(10, 40), (50, 60)]);
+        assert_eq!(ranges.0, [SeqRange::new(10, 40), SeqRange::new(50, 60)]);
     }
 
     #[test]
-    fn subtract_removes_overlap() {
-        assert_eq!(subtract((0, 10), (3, 5)), vec![(0, 3), (5, 10)]);
-        assert_eq!(subtract((0, 10), (0, 10)), vec![]);
-        assert_eq!(subtract((0, 10), (20, 30)), vec![(0, 10)]);
-        assert_eq!(subtract((5, 10), (0, 7)), vec![(7, 10)]);
+    fn oldest_range_is_evicted_at_limit() {
+        let mut ranges = Ranges::default();
+        (0..=RANGES_MAX as u64).for_each(|nth| ranges.add(SeqRange::new(2 * nth, 2 * nth + 1)));
+        assert_eq!((ranges.0.len(), ranges.0[0]), (RANGES_MAX, SeqRange::new(2, 3)));
     }
 }

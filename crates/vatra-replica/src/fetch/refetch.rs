@@ -97,7 +97,7 @@ impl Replica {
         // Entries that this node refuses because of the quota are not lost.
         for (log, state) in own.filter(|(log, _)| !self.logs.is_blocked(log)) {
             let claimed = self.peers.highest_in_frontiers(log).min(state.end());
-            state.gaps(0, claimed).take(GAPS_MAX).for_each(|(from, to)| gaps.insert_entries(*log, from, to));
+            state.gaps(0, claimed).take(GAPS_MAX).for_each(|gap| gaps.insert_entries(*log, gap.from, gap.to));
         }
         gaps
     }

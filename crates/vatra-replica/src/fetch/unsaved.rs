@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use vatra_model::wire::{Want, WantClasses};
-use vatra_model::{LogId, NodeKey};
+use vatra_model::{LogId, NodeKey, SeqRange};
 
 use super::Fetcher;
 use crate::input::{Effect, Now};
@@ -15,7 +15,7 @@ const UNSAVED_MAX: usize = 256;
 const UNSAVED_PER_PEER_MAX: usize = 16;
 
 /// The range of dropped entries for each peer and log.
-pub(super) type Unsaved = BTreeMap<(NodeKey, LogId), (u64, u64)>;
+pub(super) type Unsaved = BTreeMap<(NodeKey, LogId), SeqRange>;
 
 impl Fetcher<'_> {
     /// Records a dropped entry that no reported height covers, to request it from `peer` once writes succeed again.
@@ -28,13 +28,13 @@ impl Fetcher<'_> {
         let has_capacity = unsaved.contains_key(&(peer, log))
             || (unsaved.len() < UNSAVED_MAX && unsaved.range(others).count() < UNSAVED_PER_PEER_MAX);
         if !is_reported && has_capacity && seq < u64::MAX {
-            let (from, to) = unsaved.entry((peer, log)).or_insert((seq, seq + 1));
-            (*from, *to) = ((*from).min(seq), (*to).max(seq + 1));
+            let range = unsaved.entry((peer, log)).or_insert(SeqRange::new(seq, seq + 1));
+            *range = SeqRange::new(range.from.min(seq), range.to.max(seq + 1));
         }
     }
 
     pub(super) fn request_unsaved(&mut self, now: Now, effects: &mut Vec<Effect>) {
-        for ((peer, log), (from, to)) in std::mem::take(&mut self.fetch.unsaved) {
+        for ((peer, log), SeqRange { from, to }) in std::mem::take(&mut self.fetch.unsaved) {
             let want = Want { request: 0, log, from, to, classes: WantClasses::All, budget: BUDGET_MAX };
             self.peers.request(now, peer, want, effects);
         }

@@ -5,7 +5,7 @@
 //! available.
 
 use vatra_model::wire::{Want, WantClasses};
-use vatra_model::{Class, EntryHeader, LogId, MemberCode, NodeKey};
+use vatra_model::{Class, EntryHeader, LogId, MemberCode, NodeKey, SeqRange};
 
 use super::Fetcher;
 use super::planner::accepted_height;
@@ -36,7 +36,7 @@ pub(crate) struct UrgentCoverage {
 #[derive(Clone, Copy, Debug)]
 struct EmptyClaim {
     class: Class,
-    range: (u64, u64),
+    range: SeqRange,
     by: MemberCode,
 }
 
@@ -44,7 +44,7 @@ impl UrgentCoverage {
     /// Records the range that a complete or partial response covered. `by` is the member of the responding peer.
     pub(super) fn record_response(&mut self, request: &OpenRequest, is_whole: bool, by: Option<MemberCode>) {
         let (from, to) = (request.want.from, request.want.to);
-        let range = (from, if is_whole { to } else { request.next.min(to) });
+        let range = SeqRange::new(from, if is_whole { to } else { request.next.min(to) });
         let classes = request.want.classes;
         for class in [Class::Flash, Class::Priority] {
             if !classes.is_urgent() || !classes.include(class) {
@@ -59,11 +59,10 @@ impl UrgentCoverage {
 
     /// Records an empty response, and marks as covered its overlap with claims from other members.
     fn record_empty(&mut self, new: EmptyClaim) {
-        let (from, to) = new.range;
         let confirmed = |known: &&EmptyClaim| known.class == new.class && known.by != new.by;
         let confirmed: Vec<_> = self.unconfirmed.iter().filter(confirmed).map(|known| known.range).collect();
-        for (a, b) in confirmed {
-            self.ranges(new.class).add((a.max(from), b.min(to)));
+        for range in confirmed {
+            self.ranges(new.class).add(range.intersection(new.range));
         }
         if self.unconfirmed.len() >= UNCONFIRMED_MAX {
             let oldest = self.unconfirmed.remove(0);
@@ -80,7 +79,7 @@ impl UrgentCoverage {
     ///
     /// These are the served ranges, those that the same member reported as empty, and those for which `is_last` reports
     /// that no other member could confirm the claim.
-    fn covered(&self, class: Class, by: Option<MemberCode>, is_last: impl Fn(MemberCode) -> bool) -> Vec<(u64, u64)> {
+    fn covered(&self, class: Class, by: Option<MemberCode>, is_last: impl Fn(MemberCode) -> bool) -> Vec<SeqRange> {
         let served = if class == Class::Flash { &self.flash } else { &self.priority };
         let claims = self.unconfirmed.iter().filter(|claim| claim.class == class);
         let claims = claims.filter(|claim| by == Some(claim.by) || is_last(claim.by)).map(|claim| claim.range);
@@ -128,7 +127,7 @@ impl Fetcher<'_> {
     ///
     /// A range qualifies if it is large, if one response would not cover it, if non-urgent requests are in flight,
     /// or if the log's origin is over its quota.
-    pub(crate) fn urgent_range(&self, log: &LogId, top: u64, key: &NodeKey) -> Option<((u64, u64), WantClasses)> {
+    pub(crate) fn urgent_range(&self, log: &LogId, top: u64, key: &NodeKey) -> Option<(SeqRange, WantClasses)> {
         let peer = self.peers.get(key)?;
         let (height, fetch) = (accepted_height(self.logs.get(log)), self.fetch.states.get(log)?);
         let mut wants = self.peers.iter().flat_map(|(_, peer)| peer.requests.iter());
@@ -151,14 +150,13 @@ impl Fetcher<'_> {
         };
         let open = |class: Class| {
             let in_flight = in_flight.iter().filter(|want| want.classes.include(class));
-            let excluded =
-                in_flight.map(|want| (want.from, want.to)).chain(fetch.urgent.covered(class, member, is_last));
-            let gaps = excluded.fold(vec![(height, top)], without);
-            gaps.into_iter().filter(|(from, to)| to > from && to - from >= min_entries).max()
+            let excluded = in_flight.map(Want::range).chain(fetch.urgent.covered(class, member, is_last));
+            let gaps = excluded.fold(vec![SeqRange::new(height, top)], without);
+            gaps.into_iter().filter(|gap| !gap.is_empty() && gap.len() >= min_entries).max()
         };
         let (flash, priority) = (open(Class::Flash), open(Class::Priority));
-        let is_backlog = |(from, to): &(u64, u64)| *to == top && to - from >= URGENT_PASS_MIN;
-        let flash = flash.map(|range| if is_backlog(&range) { (top - FRESH_ENTRIES, top) } else { range });
+        let is_backlog = |range: &SeqRange| range.to == top && range.len() >= URGENT_PASS_MIN;
+        let flash = flash.map(|range| if is_backlog(&range) { SeqRange::new(top - FRESH_ENTRIES, top) } else { range });
         let flash = flash.map(|range| (range, WantClasses::Flash));
         flash.or_else(|| priority.map(|range| (range, WantClasses::Priority)))
     }

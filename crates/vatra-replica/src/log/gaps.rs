@@ -1,17 +1,19 @@
 //! Enumeration of the missing ranges of a log.
 
+use vatra_model::SeqRange;
+
 use super::LogState;
 
 impl LogState {
     /// Returns the ranges within `[from, to)` that are neither accepted nor pruned, in ascending order.
-    pub(crate) fn gaps(&self, from: u64, to: u64) -> impl DoubleEndedIterator<Item = (u64, u64)> {
+    pub(crate) fn gaps(&self, from: u64, to: u64) -> impl DoubleEndedIterator<Item = SeqRange> {
         let from = from.max(self.accepted.height).min(to);
         let after_stored = self.ahead.range(from..to).map(|(seq, _)| seq + 1);
         let next_stored = move |from| self.ahead.range(from..).next().map_or(to, |(seq, _)| to.min(*seq));
         std::iter::once(from)
             .chain(after_stored)
-            .map(move |from| (from, next_stored(from)))
-            .filter(|(from, to)| from < to)
+            .map(move |from| SeqRange::new(from, next_stored(from)))
+            .filter(|gap| !gap.is_empty())
             .flat_map(|gap| self.removals.pruned.kept(self.checked.id, gap))
     }
 }

@@ -72,7 +72,7 @@ fn entries_beyond_gap_become_contiguous_when_gap_closes() {
     insert_all(&mut state, &chain, &[0, 3, 4, 6]);
     assert_eq!((state.accepted().height, state.ahead_count()), (1, 3));
     assert!(state.contains(4) && !state.contains(5));
-    let gaps = |from, to| state.gaps(from, to).collect::<Vec<_>>();
+    let gaps = |from, to| state.gaps(from, to).map(|gap| (gap.from, gap.to)).collect::<Vec<_>>();
     assert_eq!(gaps(0, 8), [(1, 3), (5, 6), (7, 8)]);
     assert_eq!(gaps(2, 6), [(2, 3), (5, 6)]);
     assert_eq!(gaps(3, 5), []);
@@ -173,7 +173,7 @@ proptest! {
         let contiguous = (0..12).take_while(|seq| accepted.contains(seq)).count() as u64;
         prop_assert_eq!(state.accepted().height, contiguous);
         prop_assert_eq!(state.ahead_count() as u64, kept as u64 - contiguous);
-        let missing: Vec<u64> = state.gaps(0, 12).flat_map(|(from, to)| from..to).collect();
+        let missing: Vec<u64> = state.gaps(0, 12).flat_map(|gap| gap.from..gap.to).collect();
         prop_assert_eq!(missing, (0..12).filter(|seq| !accepted.contains(&(*seq as usize))).collect::<Vec<_>>());
     }
 }
