@@ -63,6 +63,7 @@
 pub mod ids;
 
 pub mod class;
+pub mod pacing;
 pub mod range;
 pub mod time;
 

@@ -9,8 +9,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
-use vatra_model::NodeKey;
 use vatra_model::limits::LINKS_MAX;
+use vatra_model::pacing::{Rate, TokenBucket};
+use vatra_model::{MonoMs, NodeKey};
 
 /// Number of changes that cost one token, so that packing changes into a large entry does not evade the limit.
 const CHANGES_PER_TOKEN: usize = 16;
@@ -28,48 +29,36 @@ pub(crate) type OriginRate = Arc<AtomicU32>;
 /// Rate limiter for pushed entries.
 pub(crate) struct PushRateLimiter {
     per_second: OriginRate,
+    /// The origin of the buckets' time.
+    started: Instant,
     /// Token buckets, keyed by peer and origin.
-    buckets: BTreeMap<(NodeKey, NodeKey), Bucket>,
-}
-
-struct Bucket {
-    tokens: f64,
-    at: Instant,
+    buckets: BTreeMap<(NodeKey, NodeKey), TokenBucket>,
 }
 
 impl PushRateLimiter {
     pub(crate) fn new(per_second: OriginRate) -> PushRateLimiter {
-        PushRateLimiter { per_second, buckets: BTreeMap::new() }
+        PushRateLimiter { per_second, started: Instant::now(), buckets: BTreeMap::new() }
     }
 
     /// Returns whether to accept an entry with `changes` changes that `peer` pushed for `origin`, and charges the
     /// bucket if so.
     pub(crate) fn admits(&mut self, (peer, origin): (NodeKey, NodeKey), changes: usize, now: Instant) -> bool {
-        let cost = u32::try_from(changes.div_ceil(CHANGES_PER_TOKEN)).map_or(f64::MAX, f64::from).max(1.0);
-        let rate = f64::from(self.per_second.load(Ordering::Relaxed));
-        let capacity = rate * BURST_WINDOW.as_secs_f64();
-        let refilled = |bucket: &Bucket| {
-            let since = now.saturating_duration_since(bucket.at).as_secs_f64();
-            (bucket.tokens + since * rate).min(capacity)
-        };
-        let is_full = |buckets: &BTreeMap<(NodeKey, NodeKey), Bucket>| {
+        let now = MonoMs(u64::try_from(now.saturating_duration_since(self.started).as_millis()).unwrap_or(u64::MAX));
+        let per_second = u64::from(self.per_second.load(Ordering::Relaxed));
+        let rate = Rate { burst: per_second * BURST_WINDOW.as_secs(), per_second };
+        let is_full = |buckets: &BTreeMap<(NodeKey, NodeKey), TokenBucket>| {
             let of_peer = buckets.range((peer, NodeKey([0; 32]))..=(peer, NodeKey([0xff; 32])));
             of_peer.count() >= ORIGINS_MAX || buckets.len() >= BUCKETS_MAX
         };
         if !self.buckets.contains_key(&(peer, origin)) && is_full(&self.buckets) {
-            self.buckets.retain(|_, bucket| refilled(bucket) < capacity);
+            self.buckets.retain(|_, bucket| !bucket.is_full(now, rate));
             if is_full(&self.buckets) {
                 return false;
             }
         }
-        let bucket = self.buckets.entry((peer, origin)).or_insert(Bucket { tokens: capacity, at: now });
-        *bucket = Bucket { tokens: refilled(bucket), at: now };
-        // Allow the balance to go negative once, or a large entry could never fit in a small bucket.
-        if bucket.tokens < 1.0 {
-            return false;
-        }
-        bucket.tokens -= cost;
-        true
+        let cost = changes.div_ceil(CHANGES_PER_TOKEN).max(1) as u64;
+        // Allow an overdraft, or a large entry could never fit in a small bucket.
+        self.buckets.entry((peer, origin)).or_default().take_if_available(now, rate, cost, 1).is_ok()
     }
 }
 

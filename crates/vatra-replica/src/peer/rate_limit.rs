@@ -5,6 +5,7 @@
 //! a lost announcement.
 
 use vatra_model::MonoMs;
+use vatra_model::pacing::{Rate, TokenBucket};
 use vatra_model::wire::Message;
 
 use crate::rejection::Reject;
@@ -39,13 +40,6 @@ const RESPONSE_BYTES_PER_S: u64 = 64 * 1024 * 1024;
 /// Time in which an empty message bucket refills completely, in milliseconds.
 const REFILL_MS: u64 = MESSAGES_BURST * 1000 / MESSAGES_PER_S + 1;
 
-/// A token bucket that stores the amount used, in thousandths of a token. The default value is a full bucket.
-#[derive(Clone, Copy, Debug, Default)]
-struct TokenBucket {
-    thousandths: u64,
-    at: MonoMs,
-}
-
 /// The rate limits of one peer.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct RateLimiter {
@@ -55,25 +49,14 @@ pub(crate) struct RateLimiter {
     last_request: Option<MonoMs>,
 }
 
-impl TokenBucket {
-    fn spend(&mut self, now: MonoMs, cost: u64, burst: u64, per_s: u64) -> bool {
-        let refilled = now.since(self.at).saturating_mul(per_s);
-        self.thousandths = self.thousandths.saturating_sub(refilled);
-        self.at = self.at.max(now);
-        let spent = self.thousandths.saturating_add(cost.saturating_mul(1000));
-        let is_within = cost == 0 || spent <= burst.saturating_mul(1000);
-        if is_within {
-            self.thousandths = spent;
-        }
-        is_within
-    }
-}
-
 impl RateLimiter {
     /// Charges `cost` tokens to the message bucket, unless its usage would exceed `limit`.
     fn spend(&mut self, now: MonoMs, cost: u64, limit: u64) -> Result<(), Reject> {
-        let is_within = self.messages.spend(now, cost, limit, MESSAGES_PER_S);
-        is_within.then_some(()).ok_or(Reject::Full { what: "messages from a peer", limit: MESSAGES_BURST as usize })
+        let rate = Rate { burst: MESSAGES_BURST, per_second: MESSAGES_PER_S };
+        let reserve = MESSAGES_BURST.saturating_sub(limit);
+        self.messages
+            .take_if_available(now, rate, cost, cost + reserve)
+            .map_err(|_| Reject::Full { what: "messages from a peer", limit: MESSAGES_BURST as usize })
     }
 
     /// Charges for `message`, or fails if the peer has exceeded its rate limit.
@@ -111,16 +94,15 @@ impl RateLimiter {
     pub(super) fn admit_response(&mut self, now: MonoMs, bytes: u64, requesters: u64) -> Result<(), Reject> {
         self.last_request = Some(now);
         self.spend(now, WANT, SMALL_MAX)?;
-        let is_within =
-            self.responses.spend(now, bytes, RESPONSE_BURST_BYTES, RESPONSE_BYTES_PER_S / requesters.max(1));
-        is_within
-            .then_some(())
-            .ok_or(Reject::Full { what: "response bytes for a peer", limit: RESPONSE_BURST_BYTES as usize })
+        let rate = Rate { burst: RESPONSE_BURST_BYTES, per_second: RESPONSE_BYTES_PER_S / requesters.max(1) };
+        self.responses
+            .take(now, rate, bytes)
+            .map_err(|_| Reject::Full { what: "response bytes for a peer", limit: RESPONSE_BURST_BYTES as usize })
     }
 
     /// Returns whether the message bucket has been idle long enough to be full.
     pub(super) fn is_refilled(&self, now: MonoMs) -> bool {
-        now.since(self.messages.at) >= REFILL_MS
+        now.since(self.messages.used_at()) >= REFILL_MS
     }
 
     /// Returns whether the peer sent a range request within the last `ms` milliseconds.
