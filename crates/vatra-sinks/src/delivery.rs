@@ -12,6 +12,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 pub use vatra_api_types::Failure;
 use vatra_model::draft::DraftError;
+use vatra_model::pacing::Backoff;
 use vatra_model::schema::enums::Tlp;
 use vatra_model::{Position, RecordId, WallMs};
 use vatra_stream::{EncodedEvent, EventType, Item, StreamError, Subscription};
@@ -35,10 +36,8 @@ const REDELIVERY_INTERVAL: Duration = Duration::from_secs(300);
 const WITHDRAWAL_INTERVAL: Duration = Duration::from_secs(10);
 /// Timeout of one delivery attempt.
 const SEND_TIMEOUT: Duration = Duration::from_secs(20);
-/// Initial backoff delay. It doubles after each failure.
-const BACKOFF_MIN: Duration = Duration::from_millis(250);
-/// Maximum backoff delay. It is short so that alerts flow again soon after the receiver recovers.
-const BACKOFF_MAX: Duration = Duration::from_secs(30);
+/// Delay between attempts. The maximum is short so that alerts flow again soon after the receiver recovers.
+const BACKOFF: Backoff = Backoff { min_ms: 250, max_ms: 30_000 };
 /// Maximum length of a failure reason, in characters.
 const REASON_CHARS_MAX: usize = 100;
 
@@ -254,7 +253,7 @@ impl Sink {
         if batch.is_empty() {
             return Ok(());
         }
-        let (mut backoff, mut rejections) = (BACKOFF_MIN, 0);
+        let (mut retries, mut rejections) = (0, 0);
         loop {
             // The record can be erased during the backoff, so check before every attempt.
             batch.retain(|message| !subscription.is_withdrawn(&message.encoded));
@@ -262,7 +261,7 @@ impl Sink {
             if !(self.is_permitted)() {
                 return Err(SinkStopReason::Closed);
             }
-            for message in batch.iter().filter(|_| backoff == BACKOFF_MIN) {
+            for message in batch.iter().filter(|_| retries == 0) {
                 if let Some(tlp) = message.field("tlp").and_then(|tlp| tlp.parse().ok()) {
                     (self.on_sent)(message.record, tlp);
                 }
@@ -306,8 +305,8 @@ impl Sink {
             if is_dead_letter {
                 return Ok(());
             }
-            sleep(backoff).await;
-            backoff = (backoff * 2).min(BACKOFF_MAX);
+            sleep(BACKOFF.delay(retries)).await;
+            retries += 1;
         }
         progress.send_modify(|progress| {
             progress.delivered += batch.len() as u64;

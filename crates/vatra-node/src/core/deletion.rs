@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use vatra_model::erasure::{ChangeRef, DeletionProgress, Pruned, Statement, is_deletion_authorised};
 use vatra_model::keys::SignatureBytes;
+use vatra_model::pacing::Backoff;
 use vatra_model::{ChangeId, MonoMs, NodeKey, Position, RecordId, Seq};
 use vatra_projection::rows::DELETION_PROGRESS;
 use vatra_replica::{Input, Now};
@@ -22,7 +23,7 @@ use super::pruning::encode_checkpoints;
 /// interval is one sixteenth of the grace period.
 const TICK_MS: (u64, u64) = (250, 60_000);
 /// Minimum and maximum interval between refetch attempts, in milliseconds. It doubles while there is no progress.
-const REFETCH_MS: (u64, u64) = (500, 300_000);
+const REFETCH_INTERVAL: Backoff = Backoff { min_ms: 500, max_ms: 300_000 };
 /// Time for which a gap must stay unchanged before its entries count as missing, in milliseconds.
 const GAP_STALL_MS: u64 = 60_000;
 /// Maximum number of missing entries that one confirmation examines individually.
@@ -36,7 +37,8 @@ pub(super) struct DeletionState {
     next_tick: MonoMs,
     /// The missing entries and the linked peers at the last refetch attempt.
     attempted: (Pruned, Vec<NodeKey>),
-    refetch_interval_ms: u64,
+    /// Number of times that the attempted request was repeated.
+    refetch_retries: u32,
     next_refetch: MonoMs,
     /// The unserved gaps at the last check, and the time of the next check.
     gaps: (Pruned, MonoMs),
@@ -118,9 +120,8 @@ impl NodeCore {
         if !has_changed && now.mono < state.next_refetch {
             return Ok(());
         }
-        let interval = if has_changed { 0 } else { state.refetch_interval_ms * 2 };
-        state.refetch_interval_ms = interval.clamp(REFETCH_MS.0, REFETCH_MS.1);
-        state.next_refetch = now.mono.plus(state.refetch_interval_ms);
+        state.refetch_retries = if has_changed { 0 } else { state.refetch_retries + 1 };
+        state.next_refetch = now.mono.plus(REFETCH_INTERVAL.delay_ms(state.refetch_retries));
         // A statement may have named entries that were never written.
         let mut missing = progress.missing.clone();
         for log in BTreeSet::from_iter(progress.missing.ranges().map(|(log, _, _)| log)) {

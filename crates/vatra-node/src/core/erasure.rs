@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 
 use anyhow::Context;
 use vatra_model::erasure::{ChangeRef, ErasureLedger, HeldStatement, STATEMENT_ITEMS_MAX, Statement};
+use vatra_model::pacing::Backoff;
 use vatra_model::view::View;
 use vatra_model::{Change, MonoMs, Position, RecordId};
 use vatra_projection::ProjectionError;
@@ -27,7 +28,7 @@ pub(super) const STEP_INTERVAL_MS: u64 = 4;
 const IMMEDIATE_STEPS: usize = 4;
 /// Minimum and maximum interval between checks for changes that this member must erase, in milliseconds. It doubles
 /// after each check, and starts again with each new statement.
-const CHECK_INTERVAL_MS: (u64, u64) = (1_000, 60_000);
+const CHECK_INTERVAL: Backoff = Backoff { min_ms: 1_000, max_ms: 60_000 };
 
 /// Context of the error with which a node refuses to start from a restored store that it cannot write to.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
@@ -45,7 +46,8 @@ pub(super) struct ErasureState {
     persisted: ErasureLedger,
     next_step: MonoMs,
     next_check: MonoMs,
-    check_interval_ms: u64,
+    /// Number of checks since statements were last stored.
+    checks: u32,
 }
 
 pub(super) fn encode_statements(reason: &str, changes: &[(ChangeRef, RecordId)]) -> Vec<Vec<u8>> {
@@ -126,8 +128,8 @@ impl NodeCore {
     pub(super) fn on_statements_stored(&mut self, now: Now) {
         self.refresh_own_erasures();
         self.count_grace_periods(now);
-        self.backlog.erasure.next_check = self.backlog.erasure.next_check.min(now.mono.plus(CHECK_INTERVAL_MS.0));
-        self.backlog.erasure.check_interval_ms = 0;
+        self.backlog.erasure.next_check = self.backlog.erasure.next_check.min(now.mono.plus(CHECK_INTERVAL.min_ms));
+        self.backlog.erasure.checks = 0;
         let _ = self.persist_erasure_list();
         for _ in 0..IMMEDIATE_STEPS {
             if !self.projector.is_erasing() || self.removal_step(now).is_err() {
@@ -191,8 +193,8 @@ impl NodeCore {
             return Ok(());
         }
         let state = &mut self.backlog.erasure;
-        state.check_interval_ms = (state.check_interval_ms * 2).clamp(CHECK_INTERVAL_MS.0, CHECK_INTERVAL_MS.1);
-        state.next_check = now.mono.plus(state.check_interval_ms);
+        state.next_check = now.mono.plus(CHECK_INTERVAL.delay_ms(state.checks));
+        state.checks += 1;
         self.refresh_own_erasures();
         let views = self.views().clone();
         let (snapshot, forgotten, mut due) =
@@ -210,7 +212,7 @@ impl NodeCore {
         }
         // While this node is catching up, a missing record may not have arrived yet rather than been erased.
         if !due.is_empty() && (!self.replica.is_caught_up() || self.projector.has_work()) {
-            self.backlog.erasure.next_check = now.mono.plus(CHECK_INTERVAL_MS.0);
+            self.backlog.erasure.next_check = now.mono.plus(CHECK_INTERVAL.min_ms);
             due.clear();
         }
         if !self.may_erase(due.len()) {

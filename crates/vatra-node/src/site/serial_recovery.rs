@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
+use vatra_model::pacing::Backoff;
 use vatra_model::view::View;
 use vatra_model::{MemberCode, Position, RecordKind, WallMs};
 use vatra_site::Command;
@@ -18,7 +19,7 @@ use crate::runtime::clock::wall;
 use crate::runtime::driver::DriverHandle;
 
 /// Initial and maximum interval between checks of whether the node has caught up.
-const CHECK_INTERVAL: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(2));
+const CHECK_INTERVAL: Backoff = Backoff { min_ms: 20, max_ms: 2_000 };
 /// Number of serial numbers that are skipped after a recovery. The last ones may belong to alerts that were erased, or
 /// that have not reached this node.
 const SAFETY_GAP: u64 = 100;
@@ -75,7 +76,7 @@ fn used_serials(node: &DriverHandle, member: MemberCode, after: Position) -> any
 /// Waits until the node has caught up, and then moves the site's counters past every replicated serial number.
 pub(super) async fn run(serials: &SerialNumbers, node: &Arc<DriverHandle>, member: MemberCode) {
     let (site, started_at) = (&node.site, *node.durable.borrow());
-    let mut interval = CHECK_INTERVAL.0;
+    let mut retries = 0;
     let UsedSerials { highest, has_overlap } = loop {
         let is_recovering = !site.read(|state| state.knows_serials);
         let query = node.query(move |core, now| is_caught_up(core, now, member, is_recovering));
@@ -87,8 +88,8 @@ pub(super) async fn run(serials: &SerialNumbers, node: &Arc<DriverHandle>, membe
                 break used;
             }
         }
-        tokio::time::sleep(interval).await;
-        interval = (interval * 2).min(CHECK_INTERVAL.1);
+        tokio::time::sleep(CHECK_INTERVAL.delay(retries)).await;
+        retries += 1;
     };
     let unaccounted = || -> BTreeMap<u16, u64> {
         let next = site.read(|state| state.next_serials.clone());
@@ -100,7 +101,7 @@ pub(super) async fn run(serials: &SerialNumbers, node: &Arc<DriverHandle>, membe
     while let Some((&year, _)) = unaccounted().first_key_value().filter(|_| !has_overlap)
         && site.write(Command::LeaseSerials { year, count: 0, from: 0 }).await.is_err()
     {
-        tokio::time::sleep(CHECK_INTERVAL.1).await;
+        tokio::time::sleep(Duration::from_millis(CHECK_INTERVAL.max_ms)).await;
     }
     let recovered = unaccounted();
     let has_lost_state = !recovered.is_empty();

@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use vatra_model::pacing::Backoff;
 use vatra_model::wire::{Want, WantClasses};
 use vatra_model::{CheckedEntry, EntryHash, Head, LogId, MonoMs, NodeKey, Seq, SignedHeader};
 
@@ -390,8 +391,8 @@ impl Fetcher<'_> {
         }
         // Do not back off while there are no peers to ask, because one may connect at any time.
         let rounds = if corrupt.tried.is_empty() { 0 } else { corrupt.rounds };
-        let delay_max = if is_few { RETRY_FEW_MS_MAX } else { RETRY_MS_MAX };
-        corrupt.retry_at = Some(now.mono.plus(RETRY_MS.saturating_mul(1 << rounds.min(16)).min(delay_max)));
+        let max_ms = if is_few { RETRY_FEW_MS_MAX } else { RETRY_MS_MAX };
+        corrupt.retry_at = Some(now.mono.plus(Backoff { min_ms: RETRY_MS, max_ms }.delay_ms(rounds)));
         // A peer that never reported a covering height may just be behind, so allow it several rounds.
         let is_exhausted = corrupt.rounds >= ROUNDS_UNTIL_LOST && !corrupt.tried.is_empty();
         is_exhausted || corrupt.tried.values().any(|was_claimed| *was_claimed)

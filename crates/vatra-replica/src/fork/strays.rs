@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use vatra_model::limits::{MESSAGE_STRAYS_MAX, WANT_STRAYS_MAX};
+use vatra_model::pacing::Backoff;
 use vatra_model::wire::{Message, StrayList};
 use vatra_model::{EntryHash, Head, LogId, MonoMs, NodeKey};
 
@@ -18,8 +19,8 @@ use crate::peer::Peers;
 const ANNOUNCE_MS: u64 = 100;
 /// Minimum interval between requests for a full list, and between responses, per peer and log, in milliseconds.
 const LIST_EVERY_MS: u64 = 2_000;
-/// Maximum number of times that the list interval doubles, which caps it at about 8.5 minutes.
-const DOUBLINGS_MAX: u32 = 8;
+/// Interval between requests for a full list that change nothing.
+const LIST_BACKOFF: Backoff = Backoff { min_ms: LIST_EVERY_MS, max_ms: 512_000 };
 /// Interval at which a fork proof is resent to a peer whose head still differs, in milliseconds.
 const PROVE_EVERY_MS: u64 = 60_000;
 /// Maximum number of in-flight stray requests per peer.
@@ -358,7 +359,7 @@ impl PeerStrayState {
 
     /// Schedules a list request at the earliest time that the backoff allows.
     fn want_list(&mut self, now: MonoMs) {
-        let wait = LIST_EVERY_MS << self.tries.min(DOUBLINGS_MAX);
+        let wait = LIST_BACKOFF.delay_ms(self.tries);
         let earliest = self.last_requested.map_or(now, |requested_at| requested_at.plus(wait).max(now));
         self.request_at = Some(self.request_at.map_or(earliest, |due| due.min(earliest)));
     }

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 
 use vatra_model::MonoMs;
+use vatra_model::pacing::Backoff;
 use vatra_model::wire::Want;
 
 use crate::gossip::Cost;
@@ -32,9 +33,8 @@ const SLOW_MS: u64 = 3_000;
 const BUSY_BACKOFF_MS: u64 = 1_000;
 /// Number of consecutive empty responses from which each one triggers a backoff.
 const EMPTY_RESPONSES_MAX: u32 = 8;
-/// Initial backoff after empty responses, in milliseconds. It doubles each time, up to `EMPTY_BACKOFF_MS_MAX`.
-const EMPTY_BACKOFF_MS: u64 = 200;
-const EMPTY_BACKOFF_MS_MAX: u64 = 3_200;
+/// Backoff after empty responses.
+const EMPTY_BACKOFF: Backoff = Backoff { min_ms: 200, max_ms: 3_200 };
 /// Maximum value of a peer's stall counter.
 const STALLS_MAX: u32 = 16;
 
@@ -198,7 +198,7 @@ impl Requests {
     /// Backs off exponentially once the peer has sent too many consecutive empty responses.
     pub(crate) fn back_off_if_empty(&mut self, now: MonoMs) {
         if let Some(times) = self.empty_responses.checked_sub(EMPTY_RESPONSES_MAX) {
-            let backoff = now.plus((EMPTY_BACKOFF_MS << times.min(16)).min(EMPTY_BACKOFF_MS_MAX));
+            let backoff = now.plus(EMPTY_BACKOFF.delay_ms(times));
             self.backoff_until = Some(self.backoff_until.map_or(backoff, |until| until.max(backoff)));
         }
     }
