@@ -65,7 +65,7 @@ pub(crate) fn lab(lab: &Path, members: &[&str], first_port: u16, peers: PeerSour
             purpose: Purpose::Lab,
             engine: EngineKind::Redb,
         };
-        let certificate = plan.create(&dirs[index], (codes[index], &roots[index]), WallMs(1_764_000_000_000));
+        let certificate = plan.create(&dirs[index], codes[index], &roots[index], WallMs(1_764_000_000_000));
         mark_new_member(&dirs[index]).expect("node directory is writable");
         PeerAddition { certificate: certificate.expect("node is created"), address: Some(plan.mesh.into()), dial: true }
     };

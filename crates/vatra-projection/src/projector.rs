@@ -271,7 +271,7 @@ impl Projector {
         let mut skipped = BTreeSet::new();
         loop {
             // Unwinding is safe here: the round is discarded as a whole, and the packer is replaced below.
-            let result = catch_unwind(AssertUnwindSafe(|| self.project_chunk(batch, from, me, (next, now), &skipped)));
+            let result = catch_unwind(AssertUnwindSafe(|| self.project_chunk(batch, from, me, next, now, &skipped)));
             self.crash_marker.end();
             match result {
                 Ok(projected) => return projected,
@@ -295,7 +295,8 @@ impl Projector {
         batch: &Batch,
         from: usize,
         me: NodeKey,
-        (next, now): (Position, WallMs),
+        next: Position,
+        now: WallMs,
         skipped: &BTreeSet<ChangeAddress>,
     ) -> Result<ProjectedChunk> {
         let snapshot = self.views.reader.snapshot()?;

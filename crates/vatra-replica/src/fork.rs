@@ -4,6 +4,7 @@ mod bisection;
 mod detector;
 mod strays;
 
+pub(crate) use self::detector::HeaderQuery;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 

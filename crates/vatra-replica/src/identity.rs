@@ -149,7 +149,8 @@ impl Identity {
     pub(crate) fn sign(
         &mut self,
         now: Now,
-        (seq, prev): (Seq, EntryHash),
+        seq: Seq,
+        prev: EntryHash,
         class: Class,
         key: Option<&ContentKey>,
         changes: Vec<Vec<u8>>,

@@ -27,7 +27,7 @@ impl Replica {
         effects: &mut Vec<Effect>,
     ) {
         let reject = |reject| Effect::Event(Event::Rejected { peer, reject });
-        let came_with = (entries.len() as u64, entries.iter().map(|entry| entry_bytes(entry)).sum());
+        let (received, received_bytes) = (entries.len() as u64, entries.iter().map(|entry| entry_bytes(entry)).sum());
         let (entries, pruned) = self.register_logs(peer, logs, entries, effects);
         if !self.writes.can_write() {
             // The entries cannot be stored now. They are requested again once writes succeed.
@@ -90,7 +90,7 @@ impl Replica {
             (None, _) => effects.push(Effect::Event(Event::FileImported { new, duplicates: counted - new })),
             (Some(peer), Some(request)) => {
                 if let Some(peer) = self.peers.get_mut(&peer) {
-                    peer.requests.record_progress(now.mono, request, (counted, next), came_with);
+                    peer.requests.record_progress(now.mono, request, counted, next, received, received_bytes);
                 }
             }
             (Some(_), None) => {}

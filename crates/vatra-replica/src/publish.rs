@@ -92,7 +92,9 @@ impl Replica {
     /// Queues a publication for signing, or rejects it if any change is too large for an entry.
     pub(crate) fn handle_publication(
         &mut self,
-        (token, class, readers): (u64, Class, Option<Arc<Readers>>),
+        token: u64,
+        class: Class,
+        readers: Option<Arc<Readers>>,
         changes: Vec<Vec<u8>>,
         effects: &mut Vec<Effect>,
     ) {
@@ -192,7 +194,7 @@ impl Replica {
 
     fn sign_entry(&mut self, now: Now, class: Class, key: Option<&ContentKey>, changes: Vec<Vec<u8>>) -> Seq {
         let (seq, prev) = self.logs.next(&self.own_log());
-        let entry = self.identity.sign(now, (seq, prev), class, key, changes);
+        let entry = self.identity.sign(now, seq, prev, class, key, changes);
         let offered = self.logs.insert(&entry);
         assert_eq!(offered, Ok(InsertOutcome::New), "a newly signed entry must extend our own log");
         self.writes.stage(Arc::new(entry), EntrySource::Local, Placement::InPlace);

@@ -8,6 +8,7 @@ use vatra_model::{EntryHash, Frontier, Head, Hlc, Incarnation, LogId, MonoMs, Se
 use crate::broadcast::StrandedEntries;
 use crate::fetch::Fetch;
 use crate::fork::Forks;
+use crate::fork::HeaderQuery;
 use crate::gossip::Gossip;
 use crate::identity::Identity;
 use crate::input::{Effect, Event, IncarnationReason, Input, Now, Reject, RestoredLog};
@@ -169,7 +170,7 @@ impl Replica {
                 self.handle_entries(now, peer, request, logs, entries, effects);
             }
             Input::Publish { token, readers, class, changes } => {
-                self.handle_publication((token, class, readers), changes, effects);
+                self.handle_publication(token, class, readers, changes, effects);
             }
             Input::Persisted { batch } => self.handle_persisted(now, batch, effects),
             Input::PersistFailed { batch, logs } => self.handle_persist_failed(now, batch, logs, effects),
@@ -184,11 +185,17 @@ impl Replica {
                 }
             }
             Input::HeadersLoaded { log, from, count_max, headers, stray } => {
-                self.learn_end(log, (from, count_max), &headers);
+                self.learn_end(log, from, count_max, &headers);
                 self.adopt_stored(log, count_max, &headers);
                 self.fetcher().learn_expected(now, log, from, &headers, effects);
                 if count_max > 1 || self.forks.is_bisecting(&log) {
-                    self.handle_loaded_headers(now, (log, from, count_max), &headers, stray.as_deref(), effects);
+                    self.handle_loaded_headers(
+                        now,
+                        HeaderQuery { log, from, count_max },
+                        &headers,
+                        stray.as_deref(),
+                        effects,
+                    );
                 }
             }
             Input::Corrupt { log, seqs } => self.fetcher().handle_corruption(now, log, &seqs, effects),

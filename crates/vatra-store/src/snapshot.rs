@@ -220,7 +220,7 @@ impl Snapshot {
     /// See [`ReadError`].
     pub fn index_with_prefix(&self, prefix: &[u8], after: Option<&[u8]>, limit: usize) -> Result<SmallRows, ReadError> {
         let from = after.map_or_else(|| prefix.to_vec(), successor);
-        self.small_rows((Space::Index, prefix), KeyRange { from: Some(&from), to: None }, Direction::Forward, limit)
+        self.small_rows(Space::Index, prefix, KeyRange { from: Some(&from), to: None }, Direction::Forward, limit)
     }
 
     /// Returns up to `limit` index rows whose keys start with `prefix`, in descending order, starting at `last`.
@@ -229,12 +229,13 @@ impl Snapshot {
     /// See [`ReadError`].
     pub fn index_up_to(&self, prefix: &[u8], last: &[u8], limit: usize) -> Result<SmallRows, ReadError> {
         let range = KeyRange { from: Some(prefix), to: Some(last) };
-        self.small_rows((Space::Index, prefix), range, Direction::Reverse, limit)
+        self.small_rows(Space::Index, prefix, range, Direction::Reverse, limit)
     }
 
     fn small_rows(
         &self,
-        (space, prefix): (Space, &[u8]),
+        space: Space,
+        prefix: &[u8],
         range: KeyRange<'_>,
         direction: Direction,
         limit: usize,
@@ -259,7 +260,7 @@ impl Snapshot {
     /// # Errors
     /// See [`ReadError`].
     pub fn site_rows(&self) -> Result<SmallRows, ReadError> {
-        self.small_rows((Space::Site, &[]), KeyRange::ALL, Direction::Forward, PAGE_ROWS_MAX)
+        self.small_rows(Space::Site, &[], KeyRange::ALL, Direction::Forward, PAGE_ROWS_MAX)
     }
 
     /// Returns the number of rows of each kind. Takes constant time, except with sled, which scans the rows.

@@ -80,7 +80,8 @@ impl Item {
 
 /// Returns the next node state change that has not been delivered, and marks it as delivered.
 fn next_node_change(
-    (node_changes, delivered): &mut (watch::Receiver<NodeChangeCounts>, NodeChangeCounts),
+    node_changes: &mut watch::Receiver<NodeChangeCounts>,
+    delivered: &mut NodeChangeCounts,
 ) -> Option<NodeChange> {
     let now = *node_changes.borrow_and_update();
     if delivered.status != now.status {
@@ -337,7 +338,9 @@ impl Subscription {
                 Item::Reset(self.encode(LocalEvent::Reset { to: self.at, reason }))
             } else if now >= self.checkpoint_at {
                 Item::Checkpoint(self.encode(LocalEvent::Checkpoint { at: self.at }))
-            } else if let Some(changed) = self.node_changes.as_mut().and_then(next_node_change) {
+            } else if let Some(changed) =
+                self.node_changes.as_mut().and_then(|(receiver, delivered)| next_node_change(receiver, delivered))
+            {
                 // Return early: this item does not report stream progress, so it must not postpone the next checkpoint.
                 self.yielded_at = Some(now);
                 return Ok(Some(Item::NodeChanged(

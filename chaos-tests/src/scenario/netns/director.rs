@@ -19,6 +19,7 @@ use super::clients::SECRET;
 use super::federation::{Federation, public_ip};
 use super::history::{self, Event, Reader};
 use super::machine::Machine;
+use super::machine::MachineIdentity;
 use super::run::Run;
 use super::support::Injector;
 use crate::lab::client::links_up_in;
@@ -116,13 +117,8 @@ impl Director {
         for (index, name) in names.iter().enumerate() {
             let own = plan.actions().filter(|action| action.nodes().is_some_and(|nodes| nodes.names().contains(name)));
             let needs = Vec::from_iter(own.map(Injector::of));
-            let machine = Machine::new(
-                (index, name, originals[index]),
-                &federation,
-                &logs,
-                &needs,
-                (&fuse_namespace, scenario.seed),
-            )?;
+            let identity = MachineIdentity { index, name, original: originals[index] };
+            let machine = Machine::new(identity, &federation, &logs, &needs, &fuse_namespace, scenario.seed)?;
             machine.state().is_member = founders.contains(&index);
             machine.state().runs_previous = scenario.mesh.version.get(name) == Some(&Version::Previous);
             machines.push(machine);

@@ -105,16 +105,26 @@ impl State {
     }
 }
 
+/// The place of a machine in the scenario.
+pub(super) struct MachineIdentity<'a> {
+    pub index: usize,
+    pub name: &'a str,
+    /// Index of the node that this one is a clone of, or `index` if it is not a clone.
+    pub original: usize,
+}
+
 impl Machine {
     /// Creates a network namespace that reaches the others only through the WAN emulator, and installs a node in it
     /// without starting it.
     pub(super) fn new(
-        (index, name, original): (usize, &str, usize),
+        identity: MachineIdentity<'_>,
         federation: &Federation,
         logs: &Path,
         needs: &[Injector],
-        (fuse_namespace, seed): (&Arc<Namespace>, u64),
+        fuse_namespace: &Arc<Namespace>,
+        seed: u64,
     ) -> anyhow::Result<Machine> {
+        let MachineIdentity { index, name, original } = identity;
         let (network, wan_ip) = (Namespace::new("net")?, public_ip(index));
         let (gateway, own) = (format!("10.78.{index}.1"), Ipv4Addr::new(10, 78, index as u8, 2));
         let outside = format!(

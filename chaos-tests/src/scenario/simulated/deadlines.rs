@@ -39,16 +39,16 @@ impl Simulation {
     pub(super) fn expect_convergence(&mut self, nodes: &[usize], within: Span) {
         let running = nodes.iter().filter(|node| self.is_started(**node));
         let entries = running.flat_map(|node| self.world.nodes[*node].acknowledged.iter().copied()).collect();
-        self.add_deadline(nodes, (entries, Vec::new()), within);
+        self.add_deadline(nodes, entries, Vec::new(), within);
     }
 
     /// Sets a deadline by which `alerts` must be visible on every member node that is running now.
     pub(super) fn expect_visible(&mut self, alerts: Vec<RecordId>, within: Span) {
         let members: Vec<usize> = (0..self.names.len()).filter(|node| self.members[*node]).collect();
-        self.add_deadline(&members, (BTreeSet::new(), alerts), within);
+        self.add_deadline(&members, BTreeSet::new(), alerts, within);
     }
 
-    fn add_deadline(&mut self, nodes: &[usize], (entries, alerts): (BTreeSet<EntryKey>, Vec<RecordId>), within: Span) {
+    fn add_deadline(&mut self, nodes: &[usize], entries: BTreeSet<EntryKey>, alerts: Vec<RecordId>, within: Span) {
         let nodes: Vec<usize> = nodes.iter().copied().filter(|node| self.is_started(*node)).collect();
         let now = self.world.now_ms();
         self.deadlines.push(Deadline { nodes, entries, alerts, set_ms: now, until_ms: now + within.ms() });

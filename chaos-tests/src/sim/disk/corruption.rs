@@ -15,7 +15,7 @@ pub(crate) const INDEX: [Space; 5] = [Space::Documents, Space::History, Space::I
 
 impl Disk {
     /// Flips one bit in the row of an entry.
-    pub(crate) fn flip(&mut self, (log, seq): (LogId, u64), bit: usize) {
+    pub(crate) fn flip(&mut self, log: LogId, seq: u64, bit: usize) {
         self.unreadable.insert((log, seq));
         self.had_unreadable = true;
         self.rows.flip_entry(log, Seq(seq), bit);

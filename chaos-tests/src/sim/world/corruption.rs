@@ -31,7 +31,8 @@ impl World {
             if self.nodes[node].disk.corrupt.insert(slot) {
                 self.tally.count_fault("flips");
                 if !self.has_bug(Bug::CorruptRowServed) {
-                    self.nodes[node].disk.flip(slot, bit);
+                    let (log, seq) = slot;
+                    self.nodes[node].disk.flip(log, seq, bit);
                 }
             }
         }

@@ -64,7 +64,7 @@ impl<'a> ObjectListBuilder<'a> {
     }
 
     /// Appends the object for one element of the record, filling in the common properties, and returns its ID.
-    fn add(&mut self, kind: &str, (set, key): (&str, &str), mut fields: Value) -> Value {
+    fn add(&mut self, kind: &str, set: &str, key: &str, mut fields: Value) -> Value {
         fields["type"] = kind.into();
         fields["spec_version"] = "2.1".into();
         fields["id"] = format!("{kind}--{}", element_uuid(self.record, set, key)).into();
@@ -101,13 +101,14 @@ pub fn alert(publication: Publication<'_>) -> Vec<Object> {
         let reference = is_cve(id).then(|| json!({"source_name": "cve", "external_id": id}));
         refs.push(objects.add(
             "vulnerability",
-            ("vulnerabilities", id),
+            "vulnerabilities",
+            id,
             json!({"name": id, "external_references": [reference]}),
         ));
     }
     if let Some(text) = &alert.instruction {
         let fields = json!({"name": format!("What to do about {}", alert.code), "description": text});
-        refs.push(objects.add("course-of-action", ("instruction", ""), fields));
+        refs.push(objects.add("course-of-action", "instruction", "", fields));
     }
     for item in &alert.indicators {
         let fields = if publication.is_cancelled() {
@@ -115,27 +116,27 @@ pub fn alert(publication: Publication<'_>) -> Vec<Object> {
         } else {
             indicator(publication, item)
         };
-        refs.push(objects.add("indicator", ("indicators", &item.iid), fields));
+        refs.push(objects.add("indicator", "indicators", &item.iid, fields));
     }
     for (set, key) in history.removed.iter().filter(|(set, _)| set == "indicators") {
-        refs.push(objects.add("indicator", (set, key), withdrawn_indicator(publication, key)));
+        refs.push(objects.add("indicator", set, key, withdrawn_indicator(publication, key)));
     }
     // STIX requires a non-empty `object_refs`.
     if refs.is_empty() {
         refs.push(objects.author.clone());
     }
-    let report = objects.add("report", ("", ""), report(publication, refs));
+    let report = objects.add("report", "", "", report(publication, refs));
     for entry in &alert.timeline {
         let created = if entry.at <= history.modified { entry.at } else { history.created };
         let fields =
             json!({"created": created, "content": entry.text, "authors": [entry.author], "object_refs": [report]});
-        objects.add("note", ("timeline", &entry.key()), fields);
+        objects.add("note", "timeline", &entry.key(), fields);
     }
     for (set, key) in &history.removed {
         match &**set {
-            "timeline" => objects.add("note", (set, key), json!({"content": "Withdrawn", "object_refs": [report]})),
+            "timeline" => objects.add("note", set, key, json!({"content": "Withdrawn", "object_refs": [report]})),
             "instruction" => {
-                objects.add("course-of-action", (set, key), json!({"name": "Withdrawn", "description": "Withdrawn"}))
+                objects.add("course-of-action", set, key, json!({"name": "Withdrawn", "description": "Withdrawn"}))
             }
             _ => continue,
         };
@@ -145,7 +146,8 @@ pub fn alert(publication: Publication<'_>) -> Vec<Object> {
             alert.translations.iter().map(|(lang, text)| (lang, json!({"name": text.title, "description": text.body})));
         objects.add(
             "language-content",
-            ("translations", ""),
+            "translations",
+            "",
             json!({"object_ref": report, "contents": BTreeMap::from_iter(texts)}),
         );
     }
@@ -243,9 +245,9 @@ pub fn responses(publication: Publication<'_>) -> Vec<Object> {
             "abstract": summary, "content": response.note.as_ref().unwrap_or(&summary), "object_refs": about,
             "authors": [response.acknowledged.as_ref().map(|act| &act.by)], "extensions": extension(extension_fields),
         });
-        objects.add("note", ("responses", member.as_str()), fields);
+        objects.add("note", "responses", member.as_str(), fields);
         if let Some(opinion) = response.agreement {
-            objects.add("opinion", ("opinions", member.as_str()), json!({"opinion": opinion, "object_refs": about}));
+            objects.add("opinion", "opinions", member.as_str(), json!({"opinion": opinion, "object_refs": about}));
         }
     }
     objects.list
@@ -276,7 +278,7 @@ pub fn sightings(publication: Publication<'_>) -> Vec<Object> {
             });
             objects.is_revoked = publication.is_cancelled()
                 || response.sightings.iter().any(|later| later.replaces.as_ref() == Some(&sighting.id));
-            objects.add("sighting", ("sightings", &format!("{member}/{}", sighting.id)), fields);
+            objects.add("sighting", "sightings", &format!("{member}/{}", sighting.id), fields);
         }
     }
     objects.list
@@ -305,6 +307,6 @@ pub fn contact(contact: &ContactView, history: &History, publisher: &Publisher) 
             "contact_information": Vec::from_iter(addresses).join("\n"), "extensions": extension(extension_fields),
         }),
     };
-    objects.add("identity", ("", ""), fields);
+    objects.add("identity", "", "", fields);
     objects.list
 }

@@ -224,7 +224,7 @@ impl ErasureLedger {
     /// Returns whether a node may erase `changes` more changes. It may use three quarters of the limits; the rest is
     /// reserved for concurrent erasures.
     #[must_use]
-    pub fn may_erase(&self, (member, signer): (MemberCode, NodeKey), changes: usize) -> bool {
+    pub fn may_erase(&self, member: MemberCode, signer: NodeKey, changes: usize) -> bool {
         fits(&self.of(member).statements, signer, false, (changes, 0), 3)
     }
 

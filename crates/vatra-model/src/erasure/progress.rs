@@ -52,8 +52,8 @@ impl DeletionProgress {
             match item {
                 Item::Age(id, age) => progress.ages_ms.extend([(id, age)]),
                 Item::Suspended(id, records) => progress.suspended.extend([(id, records)]),
-                Item::Restoring(range) => progress.restoring.insert(range),
-                Item::Missing(range) => progress.missing.insert(range),
+                Item::Restoring((log, from, to)) => progress.restoring.insert(log, from, to),
+                Item::Missing((log, from, to)) => progress.missing.insert(log, from, to),
             }
         }
         Ok(progress)

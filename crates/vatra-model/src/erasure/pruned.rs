@@ -20,7 +20,7 @@ fn point(seq: u64, index: u64) -> u64 {
 impl FromIterator<(LogId, u64, u64)> for Pruned {
     fn from_iter<I: IntoIterator<Item = (LogId, u64, u64)>>(ranges: I) -> Pruned {
         let mut pruned = Pruned::default();
-        ranges.into_iter().for_each(|range| pruned.insert(range));
+        ranges.into_iter().for_each(|(log, from, to)| pruned.insert(log, from, to));
         pruned
     }
 }
@@ -39,23 +39,23 @@ impl Pruned {
 
     /// Adds all points of the entries `from..to`.
     pub fn insert_entries(&mut self, log: LogId, from: u64, to: u64) {
-        self.insert((log, point(from, 0), point(to, 0)));
+        self.insert(log, point(from, 0), point(to, 0));
     }
 
     /// Removes all points of the entries `from..to`.
     pub fn remove_entries(&mut self, log: LogId, from: u64, to: u64) {
-        self.remove((log, point(from, 0), point(to, 0)));
+        self.remove(log, point(from, 0), point(to, 0));
     }
 
     /// Returns the points that are not in `other`.
     #[must_use]
     pub fn without(&self, other: &Pruned) -> Pruned {
         let mut rest = self.clone();
-        other.ranges().for_each(|range| rest.remove(range));
+        other.ranges().for_each(|(log, from, to)| rest.remove(log, from, to));
         rest
     }
 
-    fn remove(&mut self, (log, from, to): (LogId, u64, u64)) {
+    fn remove(&mut self, log: LogId, from: u64, to: u64) {
         while from < to
             && let Some((&key, &end)) = self.0.range((log, 0)..(log, to)).next_back().filter(|(_, end)| **end > from)
         {
@@ -86,11 +86,11 @@ impl Pruned {
 
     /// Adds all ranges of `other`.
     pub fn merge(&mut self, other: &Pruned) {
-        other.ranges().for_each(|range| self.insert(range));
+        other.ranges().for_each(|(log, from, to)| self.insert(log, from, to));
     }
 
     /// Adds a half-open range of points, coalescing it with overlapping and adjacent ranges.
-    pub fn insert(&mut self, (log, mut from, mut to): (LogId, u64, u64)) {
+    pub fn insert(&mut self, log: LogId, mut from: u64, mut to: u64) {
         if from >= to {
             return;
         }
@@ -105,18 +105,18 @@ impl Pruned {
     pub fn add_change(&mut self, log: LogId, seq: Seq, index: u16, count: u16) {
         // The last change also covers the unused points up to the header, so that the ranges can coalesce.
         let end = if index + 1 == count { POINTS - 1 } else { u64::from(index) + 1 };
-        self.insert((log, point(seq.0, index.into()), point(seq.0, end)));
+        self.insert(log, point(seq.0, index.into()), point(seq.0, end));
     }
 
     /// Prunes the entries `first..=last` completely.
     pub fn add_entries(&mut self, log: LogId, first: u64, last: u64) {
-        self.insert((log, point(first, 0), point(last, POINTS)));
+        self.insert(log, point(first, 0), point(last, POINTS));
     }
 
     /// Prunes the header of an entry if all its changes are pruned.
     pub fn add_header(&mut self, log: LogId, seq: Seq) {
         if self.has_changes(log, seq.0, seq.0) {
-            self.insert((log, point(seq.0, 0), point(seq.0, POINTS)));
+            self.insert(log, point(seq.0, 0), point(seq.0, POINTS));
         }
     }
 
@@ -187,8 +187,8 @@ mod tests {
             let log = LogId([1; 16]);
             let ranges = Vec::from_iter(ranges.into_iter().map(|(from, length)| (log, 128 * from, 128 * (from + length))));
             let (mut forward, mut reverse) = (Pruned::default(), Pruned::default());
-            ranges.iter().for_each(|range| forward.insert(*range));
-            ranges.iter().rev().for_each(|range| reverse.insert(*range));
+            ranges.iter().for_each(|&(log, from, to)| forward.insert(log, from, to));
+            ranges.iter().rev().for_each(|&(log, from, to)| reverse.insert(log, from, to));
             prop_assert_eq!(&forward, &reverse);
             let has = |seq, index| ranges.iter().any(|(_, from, to)| (*from..*to).contains(&point(seq, index)));
             let kept = Vec::from_iter((from..13).filter(|seq| !(0..POINTS).all(|index| has(*seq, index))));

@@ -71,7 +71,8 @@ fn entry(node: u8, seq: u64, change: Vec<u8>) -> CheckedEntry {
 /// Applies a statement by node `node`, and returns its id and the reason why it is invalid, if any.
 fn apply(
     ledger: &mut ErasureLedger,
-    (node, seq): (u8, u64),
+    node: u8,
+    seq: u64,
     statement: &Statement,
     charter: &Charter,
 ) -> (ChangeId, Option<InvalidStatement>) {
@@ -102,7 +103,7 @@ fn grace_period_survives_charter_encoding() {
 #[test]
 fn checkpoint_needs_known_epoch_with_retention() {
     let mut ledger = ErasureLedger::default();
-    let mut verdict = |seq, statement| apply(&mut ledger, (1, seq), &statement, &charter(1)).1;
+    let mut verdict = |seq, statement| apply(&mut ledger, 1, seq, &statement, &charter(1)).1;
     assert_eq!(verdict(1, checkpoint(1, TARGET, 1)), Some(InvalidStatement::NoRetention));
     assert_eq!(verdict(2, checkpoint(2, TARGET, 2)), Some(InvalidStatement::UnknownEpoch));
     assert_eq!(verdict(3, checkpoint(3, TARGET, 3)), Some(InvalidStatement::UnknownEpoch));
@@ -115,18 +116,18 @@ fn checkpoint_needs_known_epoch_with_retention() {
 #[test]
 fn immediate_deletion_needs_root_key_and_covers_only_named_erasures() {
     let (mut ledger, charter) = (ErasureLedger::default(), charter(1));
-    let (named, _) = apply(&mut ErasureLedger::default(), (1, 1), &erase(1..2), &charter);
-    let (other, _) = apply(&mut ledger, (1, 2), &erase(2..3), &charter);
+    let (named, _) = apply(&mut ErasureLedger::default(), 1, 1, &erase(1..2), &charter);
+    let (other, _) = apply(&mut ledger, 1, 2, &erase(2..3), &charter);
     let delete = |id, signed, key| Statement::DeleteNow {
         statements: vec![id],
         signature: authorise_deletion(charter.founding_hash(), ua(), &[signed], &secret(key)),
     };
     for (seq, forged) in [(3, delete(other, other, 1)), (4, delete(other, named, 0))] {
-        assert_eq!(apply(&mut ledger, (1, seq), &forged, &charter).1, Some(InvalidStatement::Unauthorised));
+        assert_eq!(apply(&mut ledger, 1, seq, &forged, &charter).1, Some(InvalidStatement::Unauthorised));
     }
     // The authorisation overtakes its erasure.
-    apply(&mut ledger, (1, 5), &delete(named, named, 0), &charter);
-    apply(&mut ledger, (1, 1), &erase(1..2), &charter);
+    apply(&mut ledger, 1, 5, &delete(named, named, 0), &charter);
+    apply(&mut ledger, 1, 1, &erase(1..2), &charter);
     assert_eq!([1, 2].map(|seq| ledger.deleted(ua()).contains(&change(seq))), [true, false]);
 }
 
@@ -134,29 +135,29 @@ fn immediate_deletion_needs_root_key_and_covers_only_named_erasures() {
 fn limits_apply_per_key_and_are_released_by_revocation() {
     let (mut ledger, mut charter) = (ErasureLedger::default(), charter(1));
     let fill = |ledger: &mut ErasureLedger, node| {
-        (1..=33).map(|seq| apply(ledger, (node, seq), &erase(0..512), &self::charter(1)).1).last().flatten()
+        (1..=33).map(|seq| apply(ledger, node, seq, &erase(0..512), &self::charter(1)).1).last().flatten()
     };
     assert_eq!(fill(&mut ledger, 1), Some(InvalidStatement::Limit));
-    assert!(!ledger.may_erase((ua(), secret(1).node_key()), 1) && ledger.may_erase((ua(), secret(5).node_key()), 1));
+    assert!(!ledger.may_erase(ua(), secret(1).node_key(), 1) && ledger.may_erase(ua(), secret(5).node_key(), 1));
     for node in 2..=4 {
         fill(&mut ledger, node);
     }
-    assert_eq!(apply(&mut ledger, (5, 1), &erase(600..601), &charter).1, Some(InvalidStatement::Limit));
+    assert_eq!(apply(&mut ledger, 5, 1, &erase(600..601), &charter).1, Some(InvalidStatement::Limit));
 
     (1..=4).for_each(|node| revoke(&mut charter, secret(node).node_key()));
     ledger.apply_charter(&charter);
     assert_eq!(Vec::from_iter(ledger.for_member(ua()).erased.keys().copied()), [change(600)]);
-    assert!(ledger.may_erase((ua(), secret(5).node_key()), 12_000));
+    assert!(ledger.may_erase(ua(), secret(5).node_key(), 12_000));
 }
 
 #[test]
 fn pruned_statement_stays_in_effect_until_its_deletion() {
     let (mut ledger, charter) = (ErasureLedger::default(), charter(2));
-    apply(&mut ledger, (1, 1), &erase(1..2), &charter);
-    let (id, _) = apply(&mut ledger, (2, 1), &checkpoint(2, LogId([1; 16]), 1), &charter);
+    apply(&mut ledger, 1, 1, &erase(1..2), &charter);
+    let (id, _) = apply(&mut ledger, 2, 1, &checkpoint(2, LogId([1; 16]), 1), &charter);
     assert!(ledger.for_member(ua()).contains(&change(1)));
     ledger.update(&BTreeSet::from([id]), &BTreeSet::new());
-    apply(&mut ledger, (1, 1), &erase(1..2), &charter);
+    apply(&mut ledger, 1, 1, &erase(1..2), &charter);
     assert_eq!(ledger.statements(ua()).count(), 1);
 }
 
@@ -174,11 +175,11 @@ proptest! {
             ((node, at), if epoch == 0 { erase(seq..seq + 1) } else { checkpoint(epoch, TARGET, seq) })
         }));
         let (mut informed, mut lagging) = (ErasureLedger::default(), ErasureLedger::default());
-        for (at, statement) in &statements {
-            apply(&mut informed, *at, statement, &new);
+        for ((node, seq), statement) in &statements {
+            apply(&mut informed, *node, *seq, statement, &new);
         }
-        for (nth, (at, statement)) in statements.iter().rev().enumerate() {
-            apply(&mut lagging, *at, statement, if nth < charter_at { &old } else { &new });
+        for (nth, ((node, seq), statement)) in statements.iter().rev().enumerate() {
+            apply(&mut lagging, *node, *seq, statement, if nth < charter_at { &old } else { &new });
         }
         lagging.apply_charter(&new);
         prop_assert_eq!(lagging.for_member(ua()), informed.for_member(ua()));

@@ -105,7 +105,7 @@ impl Bundles {
             let fork = forks.remove(id).filter(|fork| fork.seq < end_seq);
             let fork_seq = fork.as_ref().map_or(u64::MAX, |fork| fork.seq);
             let (from, to) =
-                export_range(reader, *id, (head, fork_seq), &baseline).map_err(|error| store_read_error(&error))?;
+                export_range(reader, *id, head, fork_seq, &baseline).map_err(|error| store_read_error(&error))?;
             let to = to.min(end_seq);
             let is_in_sync =
                 matches!(&baseline, Baseline::Frontier(theirs) if theirs.head(id) == head && head != Head::EMPTY);
@@ -285,7 +285,8 @@ fn write_strays(
 fn export_range(
     reader: &Reader,
     log: LogId,
-    (head, fork_seq): (Head, u64),
+    head: Head,
+    fork_seq: u64,
     baseline: &Baseline,
 ) -> anyhow::Result<(u64, u64)> {
     let newest = reader.entries_reverse(log, Seq(0), Seq(u64::MAX), PageLimits::rows(1))?;

@@ -52,12 +52,7 @@ impl NodePlan {
     /// Creates the node directory and returns the node's certificate, signed by `root`.
     ///
     /// Writes nothing if any of the node's files already exists.
-    pub fn create(
-        &self,
-        dir: &Path,
-        (member, root): (MemberCode, &Key),
-        now: WallMs,
-    ) -> anyhow::Result<SignedCertificate> {
+    pub fn create(&self, dir: &Path, member: MemberCode, root: &Key, now: WallMs) -> anyhow::Result<SignedCertificate> {
         self.check(dir)?;
         let path = |name: &str| dir.join(name);
         create_private_dir(dir)?;

@@ -162,13 +162,8 @@ impl NodeCore {
             Projector::open(&reader, incarnation, replica.trust().charter(), metrics.projector.clone())?;
         projector.crash_marker = config.crash_marker;
         let wait = Arc::new(DiskWait::new(&metrics));
-        let mut core = NodeCore::new(
-            me,
-            replica,
-            projector,
-            NodeDisk::new((store, fence), pending_start, now.wall, wait),
-            metrics,
-        );
+        let mut core =
+            NodeCore::new(me, replica, projector, NodeDisk::new(store, fence, pending_start, now.wall, wait), metrics);
         core.set_sealing(config.sealing)?;
         core.restore_erasures(now)?;
         core.load_usage()?;

@@ -141,7 +141,7 @@ impl NodeCore {
         let snapshot = self.projector.views.reader.snapshot();
         for (call, index, op) in ops {
             match &snapshot {
-                Ok(snapshot) => self.begin_op(now, snapshot, (call, index), op, effects),
+                Ok(snapshot) => self.begin_op(now, snapshot, call, index, op, effects),
                 Err(error) => self.calls.set_result(call, index, Err(self.read_error(error))),
             }
         }
@@ -208,7 +208,8 @@ impl NodeCore {
         &mut self,
         now: Now,
         snapshot: &Snapshot,
-        (call, index): (u64, usize),
+        call: u64,
+        index: usize,
         op: LocalOp,
         effects: &mut Vec<Effect>,
     ) {
@@ -226,9 +227,9 @@ impl NodeCore {
         let result = match outcome {
             Ok(Outcome::Writes(mut writes)) => self
                 .rebase_part_edits(snapshot, &mut writes.parts)
-                .and_then(|()| self.submit_writes(now, (call, index), record, writes, effects)),
+                .and_then(|()| self.submit_writes(now, call, index, record, writes, effects)),
             Ok(Outcome::MissingParts(receipt, writes)) => {
-                let published = self.submit_writes(now, (call, index), record, writes, effects);
+                let published = self.submit_writes(now, call, index, record, writes, effects);
                 published.map(|()| self.calls.set_result(call, index, Ok(receipt)))
             }
             Ok(Outcome::Statements(receipt, changes)) => {
@@ -266,7 +267,8 @@ impl NodeCore {
     fn submit_writes(
         &mut self,
         now: Now,
-        (call, index): (u64, usize),
+        call: u64,
+        index: usize,
         record: RecordId,
         writes: Writes,
         effects: &mut Vec<Effect>,
@@ -392,7 +394,7 @@ impl NodeCore {
             return self.erase(snapshot, &view, reason);
         }
         if let (LocalOp::Readdress { request, .. }, Some(alert)) = (&op, view.as_alert()) {
-            return self.readdress(now, snapshot, (&loaded, alert), request.clone(), options);
+            return self.readdress(now, snapshot, &loaded, alert, request.clone(), options);
         }
         let parts = |alert: &AlertView| self.projector.views.stored_parts(snapshot, alert).map_err(unreadable);
         match op.into_writes(self.editor(), &loaded, &view, parts, now.wall)? {

@@ -208,7 +208,7 @@ impl NodeCore {
                 Output::Send { peer, message: Message::Header { log, seq, header } }
             }
             Effect::LoadHeaders { log, from, count_max, stray } => {
-                return self.load_headers(log, (from, count_max), stray);
+                return self.load_headers(log, from, count_max, stray);
             }
             Effect::Published { token, log, locations } => return self.on_published(token, log, &locations, positions),
             Effect::PublishRejected { token } => {
@@ -225,7 +225,7 @@ impl NodeCore {
 
     /// Reads up to `count_max` headers of a log, and optionally a stray's header, as input for the replica's next
     /// round.
-    fn load_headers(&mut self, log: LogId, (from, count_max): (u64, usize), stray: Option<(u64, EntryHash)>) {
+    fn load_headers(&mut self, log: LogId, from: u64, count_max: usize, stray: Option<(u64, EntryHash)>) {
         let reader = &self.projector.views.reader;
         let result = headers(reader, log, from, count_max).and_then(|headers| {
             let bytes = stray.map(|(seq, hash)| stray_bytes(reader, log, Seq(seq), hash)).transpose()?;

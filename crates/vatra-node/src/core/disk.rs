@@ -55,7 +55,8 @@ impl LostBatch {
 
 impl NodeDisk {
     pub(super) fn new(
-        (store, fence): (Store, Fence),
+        store: Store,
+        fence: Fence,
         pending_start: Option<Commit>,
         started: WallMs,
         wait: Arc<DiskWait>,

@@ -93,7 +93,7 @@ impl NodeCore {
     }
 
     pub(super) fn may_erase(&self, changes: usize) -> bool {
-        self.replica.removals().may_erase((self.me.member, self.me.key), changes)
+        self.replica.removals().may_erase(self.me.member, self.me.key, changes)
     }
 
     /// Completes outstanding erasures at startup, before any request is served.

@@ -84,7 +84,9 @@ impl NodeCore {
         let of_member = |code: MemberCode| {
             let nodes = self.replica.trust().nodes().filter(|node| node.member == code && node.key != self.me.key);
             let heights = nodes.map(|node| self.replica.heights_of(&node.key));
-            heights.reduce(|least, other| least.into_iter().filter_map(|item| min_height(item, &other)).collect())
+            heights.reduce(|least, other| {
+                least.into_iter().filter_map(|(log, height)| min_height(log, height, &other)).collect()
+            })
         };
         LogInventory {
             frontier: self.replica.frontier(),
@@ -96,6 +98,6 @@ impl NodeCore {
 
 /// Returns the minimum of `height` and the other node's height for `log`, or `None` if the other node does not have the
 /// log.
-fn min_height((log, height): (LogId, u64), other: &BTreeMap<LogId, u64>) -> Option<(LogId, u64)> {
+fn min_height(log: LogId, height: u64, other: &BTreeMap<LogId, u64>) -> Option<(LogId, u64)> {
     other.get(&log).map(|other_height| (log, height.min(*other_height)))
 }

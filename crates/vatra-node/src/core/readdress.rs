@@ -75,7 +75,8 @@ impl NodeCore {
         &self,
         now: Now,
         snapshot: &Snapshot,
-        (record, alert): (&Record, &AlertView),
+        record: &Record,
+        alert: &AlertView,
         request: ReaddressParams,
         options: &CallOptions,
     ) -> Result<Outcome, LocalError> {

@@ -28,15 +28,15 @@ pub(super) fn check(facts: &QuotaFacts, me: MemberCode, findings: &mut Findings)
         let (total, is_blocked) = members.entry(origin.member).or_default();
         (*total, *is_blocked) = (*total + origin.bytes, *is_blocked || origin.is_blocked);
         if let Some(name) = name {
-            report(name, (origin.bytes, facts.quota.node_bytes), origin.member == me, origin.is_blocked, findings);
+            report(name, origin.bytes, facts.quota.node_bytes, origin.member == me, origin.is_blocked, findings);
         }
     }
     for (member, (used, is_blocked)) in members {
-        report(member.as_str(), (used, facts.quota.member_bytes), member == me, is_blocked, findings);
+        report(member.as_str(), used, facts.quota.member_bytes, member == me, is_blocked, findings);
     }
 }
 
-fn report(subject: &str, (used, limit): (u64, u64), is_own: bool, is_blocked: bool, findings: &mut Findings) {
+fn report(subject: &str, used: u64, limit: u64, is_own: bool, is_blocked: bool, findings: &mut Findings) {
     if !is_near(used, limit) {
         return;
     }

@@ -52,7 +52,7 @@ impl Egress {
             ResponseFrame::Entries { request, entries } => {
                 let entries: Vec<&Entry> = entries.iter().collect();
                 let mut sender = Sender { mesh: &self.mesh, packer, origins: &self.origins, compress_harder: true };
-                let result = self.links.send_entries(&mut sender, (peer, lane), Some(request), &entries, &mut None);
+                let result = self.links.send_entries(&mut sender, peer, lane, Some(request), &entries, &mut None);
                 result.inspect(|()| _ = self.metrics.served.inc_by(entries.len() as u64))
             }
             ResponseFrame::Done { request, more } => {

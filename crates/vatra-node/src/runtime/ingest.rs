@@ -180,7 +180,7 @@ impl Ingest {
                     received.entries.retain(|entry| {
                         descriptors.origin(&entry.header().log).is_some_and(|origin| {
                             !mailbox.is_crowded_by(urgency, Source::of(origin))
-                                && rate_limiter.admits((node, origin), entry.entry().changes.len(), now)
+                                && rate_limiter.admits(node, origin, entry.entry().changes.len(), now)
                         })
                     });
                     self.metrics.throttled.inc_by((before - received.entries.len()) as u64);

@@ -132,7 +132,8 @@ impl Links {
     pub(crate) fn send_entries(
         &self,
         sender: &mut Sender<'_>,
-        (peer, lane): (NodeKey, Lane),
+        peer: NodeKey,
+        lane: Lane,
         request: Option<u32>,
         entries: &[&Entry],
         last: &mut Option<EncodedFrame>,

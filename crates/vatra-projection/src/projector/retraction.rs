@@ -253,7 +253,7 @@ impl Projector {
         }
         let mut affected = BTreeSet::new();
         for (stored, seq) in scanned {
-            scan.has_locked |= self.scan_entry(round, scan, (stored, seq), &mut affected)?;
+            scan.has_locked |= self.scan_entry(round, scan, stored, seq, &mut affected)?;
         }
         Ok((scan, affected))
     }
@@ -266,7 +266,8 @@ impl Projector {
         &mut self,
         round: &mut Round<'_>,
         scan: LogScan,
-        (stored, seq): (LogId, Seq),
+        stored: LogId,
+        seq: Seq,
         affected: &mut BTreeSet<RecordId>,
     ) -> Result<bool> {
         let decoded = match self.views.entry(&round.snapshot, stored, seq) {

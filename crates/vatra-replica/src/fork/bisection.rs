@@ -79,10 +79,10 @@ impl ForkExchange<'_> {
         }
         let bisection = ForkBisection { low: 0, high, probed: 0, since: now.mono, theirs: None, found: None };
         self.forks.bisections.insert((log, peer), bisection);
-        self.probe((log, peer), effects);
+        self.probe(log, peer, effects);
     }
 
-    fn probe(&mut self, (log, peer): (LogId, NodeKey), effects: &mut Vec<Effect>) {
+    fn probe(&mut self, log: LogId, peer: NodeKey, effects: &mut Vec<Effect>) {
         let Some(bisection) = self.forks.bisections.get_mut(&(log, peer)) else { return };
         bisection.theirs = None;
         let (low, high) = (bisection.low, bisection.high);
@@ -98,7 +98,8 @@ impl ForkExchange<'_> {
     pub(crate) fn handle_header(
         &mut self,
         peer: NodeKey,
-        (log, seq): (LogId, u64),
+        log: LogId,
+        seq: u64,
         header: Option<SignedHeader>,
     ) -> Result<(), Reject> {
         let Some(bisection) = self.forks.bisections.get_mut(&(log, peer)).filter(|bisection| bisection.probed == seq)
@@ -127,7 +128,8 @@ impl ForkExchange<'_> {
     pub(super) fn step(
         &mut self,
         now: Now,
-        (log, peer): (LogId, NodeKey),
+        log: LogId,
+        peer: NodeKey,
         seq: u64,
         ours: Option<SignedHeader>,
         effects: &mut Vec<Effect>,
@@ -158,7 +160,7 @@ impl ForkExchange<'_> {
                 return Some(CheckedFork { log, seq: fork_seq, proof: ForkProof::new(descriptor, ours, theirs) });
             }
             _ if bisection.low > bisection.high => drop(self.forks.bisections.remove(&(log, peer))),
-            _ => self.probe((log, peer), effects),
+            _ => self.probe(log, peer, effects),
         }
         None
     }

@@ -29,6 +29,14 @@ pub(crate) const REOPENED_PAGE: usize = STRAYS_MAX + 2;
 /// A header lookup: log, first sequence number, maximum count, and optionally the sequence number and hash of a stray.
 pub(super) type HeaderLookup = (LogId, u64, usize, Option<(u64, EntryHash)>);
 
+/// The headers that were requested from the store: at most `count_max` of `log`, starting at sequence number `from`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct HeaderQuery {
+    pub(crate) log: LogId,
+    pub(crate) from: u64,
+    pub(crate) count_max: usize,
+}
+
 impl Forks {
     /// Queues a lookup of an entry's header and its predecessor's.
     fn queue_pair_lookup(&mut self, log: LogId, seq: Seq) {
@@ -126,11 +134,12 @@ impl Replica {
     pub(crate) fn handle_loaded_headers(
         &mut self,
         now: Now,
-        (log, from, count_max): (LogId, u64, usize),
+        query: HeaderQuery,
         headers: &[SignedHeader],
         stray: Option<&SignedHeader>,
         effects: &mut Vec<Effect>,
     ) {
+        let HeaderQuery { log, from, count_max } = query;
         let Some(state) = self.logs.get(&log) else { return };
         let open = state.fork.as_ref().filter(|fork| fork.is_saved && !fork.is_scanned);
         if open.is_some_and(|fork| (fork.seq.saturating_sub(1), fork.scan_count()) == (from, count_max)) {
@@ -143,7 +152,7 @@ impl Replica {
         }
         let ours = headers.first().filter(|header| seq_of(header) == Some(from));
         for peer in self.forks.peers_awaiting_comparison(log, from) {
-            if let Some(fork) = self.fork_exchange().step(now, (log, peer), from, ours.copied(), effects) {
+            if let Some(fork) = self.fork_exchange().step(now, log, peer, from, ours.copied(), effects) {
                 self.accept_fork(fork, effects);
             }
         }

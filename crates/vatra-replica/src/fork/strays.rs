@@ -196,7 +196,8 @@ impl ForkExchange<'_> {
         &mut self,
         peer: NodeKey,
         request: u32,
-        (log, items): (LogId, Vec<Stray>),
+        log: LogId,
+        items: Vec<Stray>,
         effects: &mut Vec<Effect>,
     ) -> Result<(), Reject> {
         if items.len() > WANT_STRAYS_MAX {
@@ -236,7 +237,9 @@ impl ForkExchange<'_> {
         &mut self,
         now: Now,
         peer: NodeKey,
-        (log, height, head): (LogId, u64, EntryHash),
+        log: LogId,
+        height: u64,
+        head: EntryHash,
         effects: &mut Vec<Effect>,
     ) {
         let Some(state) = self.logs.get(&log) else { return };

@@ -239,7 +239,7 @@ mod tests {
     }
 
     /// Builds a beacon that reports `counter` as the height of one log.
-    fn beacon((opened, incarnation): (u64, u64), (boot, counter): (u64, u64), log: u8, complete: bool) -> Beacon {
+    fn beacon(opened: u64, incarnation: u64, boot: u64, counter: u64, log: u8, complete: bool) -> Beacon {
         Beacon {
             node: secret().node_key(),
             incarnation: Incarnation(incarnation),
@@ -273,13 +273,13 @@ mod tests {
     #[test]
     fn newer_beacon_wins_and_heights_accumulate() {
         let mut beacons = Beacons::default();
-        assert!(accept(&mut beacons, &beacon((10, 1), (1, 1), 1, true), true));
-        assert!(accept(&mut beacons, &beacon((10, 1), (1, 3), 2, false), false));
+        assert!(accept(&mut beacons, &beacon(10, 1, 1, 1, 1, true), true));
+        assert!(accept(&mut beacons, &beacon(10, 1, 1, 3, 2, false), false));
         assert_eq!(heights(&beacons), [(1, 1), (2, 3)]);
-        for stale in [beacon((10, 1), (1, 3), 9, true), beacon((10, 1), (1, 2), 9, true)] {
+        for stale in [beacon(10, 1, 1, 3, 9, true), beacon(10, 1, 1, 2, 9, true)] {
             assert!(!accept(&mut beacons, &stale, true));
         }
-        assert!(accept(&mut beacons, &beacon((10, 1), (2, 1), 3, true), false), "the counter resets after a restart");
+        assert!(accept(&mut beacons, &beacon(10, 1, 2, 1, 3, true), false), "the counter resets after a restart");
         assert_eq!(heights(&beacons), [(3, 1)], "a complete beacon replaces all known heights");
     }
 
@@ -303,7 +303,7 @@ mod tests {
         let mut beacons = Beacons::default();
         let (early, signed) = pulse(1, 4, 2);
         assert!(!beacons.is_new_pulse(&early), "a pulse requires a beacon from its node");
-        assert!(accept(&mut beacons, &beacon((10, 1), (1, 1), 1, true), true));
+        assert!(accept(&mut beacons, &beacon(10, 1, 1, 1, 1, true), true));
         assert!(beacons.is_new_pulse(&early));
         beacons.accept_pulse(early.clone(), signed, MonoMs(9));
         assert_eq!(heights(&beacons), [(1, 1), (2, 4)]);
@@ -313,11 +313,11 @@ mod tests {
             assert!(!beacons.is_new_pulse(&stale), "{stale:?}");
         }
         assert!(
-            accept(&mut beacons, &beacon((10, 1), (1, 3), 3, true), true),
+            accept(&mut beacons, &beacon(10, 1, 1, 3, 3, true), true),
             "a beacon overtaken by a pulse still updates the links"
         );
         assert_eq!(heights(&beacons), [(2, 4), (3, 3)], "the pulse is newer than the complete beacon");
-        assert!(accept(&mut beacons, &beacon((10, 1), (1, 5), 1, true), true));
+        assert!(accept(&mut beacons, &beacon(10, 1, 1, 5, 1, true), true));
         assert_eq!(heights(&beacons), [(1, 5)]);
         assert!(beacons.get(&secret().node_key()).expect("beacon was accepted").writable());
     }
@@ -325,14 +325,14 @@ mod tests {
     #[test]
     fn newer_incarnation_wins_unless_beacon_is_direct() {
         let mut beacons = Beacons::default();
-        assert!(accept(&mut beacons, &beacon((10, 1), (5, 5), 1, true), false));
-        assert!(accept(&mut beacons, &beacon((20, 2), (1, 1), 2, true), false));
+        assert!(accept(&mut beacons, &beacon(10, 1, 5, 5, 1, true), false));
+        assert!(accept(&mut beacons, &beacon(20, 2, 1, 1, 2, true), false));
         assert!(
-            !accept(&mut beacons, &beacon((10, 1), (9, 9), 3, true), false),
+            !accept(&mut beacons, &beacon(10, 1, 9, 9, 3, true), false),
             "a relayed beacon of an old incarnation is ignored"
         );
         assert!(
-            accept(&mut beacons, &beacon((10, 1), (9, 9), 3, true), true),
+            accept(&mut beacons, &beacon(10, 1, 9, 9, 3, true), true),
             "a direct beacon wins, because the node's clock may have gone back"
         );
     }
@@ -344,8 +344,8 @@ mod tests {
             [(wall, 3 * CURRENT_MS, true), (wall, CURRENT_MS, false), (WallMs(0), 3 * CURRENT_MS, false)]
         {
             let mut beacons = Beacons::default();
-            assert!(accept(&mut beacons, &beacon((u64::MAX, 1), (1, 1), 1, true), false));
-            let corrected = Beacon { clock, ..beacon((10, 2), (1, 1), 2, true) };
+            assert!(accept(&mut beacons, &beacon(u64::MAX, 1, 1, 1, 1, true), false));
+            let corrected = Beacon { clock, ..beacon(10, 2, 1, 1, 2, true) };
             beacons.forget_if_outdated(&corrected, Now { mono: MonoMs(silent_ms), wall });
             assert_eq!(accept(&mut beacons, &corrected, false), is_accepted, "{clock} after {silent_ms} ms");
         }
@@ -355,15 +355,14 @@ mod tests {
     fn beacon_size_and_node_count_are_bounded() {
         let mut beacons = Beacons::default();
         let link = Neighbour { node: NodeKey([1; 32]), rtt_ms: 1, cost: 0 };
-        let oversized = Beacon { neighbours: vec![link; LINKS_MAX + 1], ..beacon((1, 1), (1, 1), 1, true) };
+        let oversized = Beacon { neighbours: vec![link; LINKS_MAX + 1], ..beacon(1, 1, 1, 1, 1, true) };
         assert!(!accept(&mut beacons, &oversized, true));
-        let long =
-            Beacon { heights: vec![(LogId([1; 16]), 1); MESSAGE_LOGS_MAX + 1], ..beacon((1, 1), (1, 1), 1, true) };
+        let long = Beacon { heights: vec![(LogId([1; 16]), 1); MESSAGE_LOGS_MAX + 1], ..beacon(1, 1, 1, 1, 1, true) };
         assert!(!accept(&mut beacons, &long, true));
         let of = |number: usize| {
             let mut key = [7; 32];
             key[..8].copy_from_slice(&(number as u64).to_le_bytes());
-            Beacon { node: NodeKey(key), ..beacon((1, 1), (1, 1), 1, true) }
+            Beacon { node: NodeKey(key), ..beacon(1, 1, 1, 1, 1, true) }
         };
         for number in 0..=NODES_PER_MEMBER_MAX {
             assert_eq!(accept(&mut beacons, &of(number), false), number < NODES_PER_MEMBER_MAX);

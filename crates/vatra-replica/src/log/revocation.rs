@@ -96,7 +96,7 @@ impl Replica {
     }
 
     /// Resolves the head of a revoked log, if `headers` are the result of the lookup of its last valid entry.
-    pub(crate) fn learn_end(&mut self, log: LogId, (from, count_max): (u64, usize), headers: &[SignedHeader]) {
+    pub(crate) fn learn_end(&mut self, log: LogId, from: u64, count_max: usize, headers: &[SignedHeader]) {
         let Some(last) = self.logs.get(&log).and_then(LogState::unresolved_end) else { return };
         if (from, count_max) != (last.0.saturating_sub(1), PAIR) {
             return;

@@ -105,7 +105,7 @@ impl Replica {
             self.peers.send_resume(peer, effects);
         }
         for (log, head) in &theirs.0 {
-            self.fork_exchange().compare_heads(now, peer, (*log, head.height, head.head), effects);
+            self.fork_exchange().compare_heads(now, peer, *log, head.height, head.head, effects);
             self.learn_peer_heights(now, peer, [(*log, head.height)], effects);
             let state = self.logs.get(log);
             // If pushes are still arriving, leave the grace period running rather than fetch immediately.

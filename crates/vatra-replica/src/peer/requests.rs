@@ -140,8 +140,10 @@ impl Requests {
         &mut self,
         now: MonoMs,
         request: u32,
-        (accepted, next): (u64, u64),
-        (entries, bytes): (u64, u64),
+        accepted: u64,
+        next: u64,
+        entries: u64,
+        bytes: u64,
     ) {
         self.update_averages(now, entries, bytes);
         if accepted > 0 {

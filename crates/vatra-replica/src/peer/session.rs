@@ -102,12 +102,12 @@ impl Replica {
             Message::Fork(proof) => result = self.handle_proof(*proof, effects),
             Message::Probe { log, seq } => effects.push(Effect::ServeHeader { peer, log, seq }),
             Message::Header { log, seq, header } => {
-                result = self.fork_exchange().handle_header(peer, (log, seq), header);
+                result = self.fork_exchange().handle_header(peer, log, seq, header);
             }
             Message::WantStrayList { log } => self.fork_exchange().serve_list(now, peer, log, effects),
             Message::StrayList(list) => result = self.fork_exchange().handle_stray_list(now, peer, &list, effects),
             Message::WantStrays { request, log, items } => {
-                result = self.fork_exchange().handle_want_strays(peer, request, (log, items), effects);
+                result = self.fork_exchange().handle_want_strays(peer, request, log, items, effects);
             }
             Message::Pulses { pulses } => result = self.handle_pulses(now, peer, pulses, effects),
             Message::Beacon(_) => result = Err(Reject::Unexpected("unverified beacon")),

@@ -136,7 +136,7 @@ pub(crate) fn clone(args: &CloneArgs, out: &mut Printer) -> anyhow::Result<Exit>
     plan.charter = Some(charter.encode());
     let sealing_keys = sealing::node_keys(&source.dir)?;
     let certificate = as_owner(&args.to, || {
-        let certificate = plan.create(&args.to, (member.public.code, &member.root), input::now())?;
+        let certificate = plan.create(&args.to, member.public.code, &member.root, input::now())?;
         sealing::add(&args.to, &sealing_keys).map(|()| certificate)
     })?;
     let peered = configure_peers(args, &source, &certificate)?;

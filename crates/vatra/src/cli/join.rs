@@ -110,7 +110,7 @@ fn request(args: &RequestArgs, target: &Target, out: &mut Printer) -> anyhow::Re
     let code = keys.public.code;
     anyhow::ensure!(code == args.code, "{} contains the keys of {code}, not of {}", keys_dir.display(), args.code);
     if let Some((dir, plan)) = &node {
-        let certificate = plan.create(dir, (keys.public.code, &keys.root), input::now())?;
+        let certificate = plan.create(dir, keys.public.code, &keys.root, input::now())?;
         super::node::register(&keys_dir, certificate, plan.mesh, args.addresses.first());
         keys.install_sealing_keys(dir)?;
         if is_new_member {

@@ -167,7 +167,7 @@ fn init(args: &InitArgs, out: &mut Printer) -> anyhow::Result<Exit> {
         purpose: Purpose::Real,
         engine: EngineKind::Redb,
     };
-    let certificate = plan.create(&args.dir, (member.public.code, &member.root), input::now())?;
+    let certificate = plan.create(&args.dir, member.public.code, &member.root, input::now())?;
     if !args.relay_only {
         member.install_sealing_keys(&args.dir)?;
     }

@@ -120,7 +120,7 @@ impl LabPlan {
                 purpose: Purpose::Lab,
                 engine: EngineKind::Redb,
             };
-            certificates.push(plan.create(&node.dir, (keys.public.code, &keys.root), now)?);
+            certificates.push(plan.create(&node.dir, keys.public.code, &keys.root, now)?);
             keys.install_sealing_keys(&node.dir)?;
             vatra_node::config::directory::mark_new_member(&node.dir)?;
         }

@@ -170,7 +170,7 @@ pub fn rebuild(
 ) -> anyhow::Result<(u64, u64)> {
     let crash_marker = std::mem::take(&mut owner.crash_marker);
     let survey = scan_store(old, owner, now)?;
-    replay(&old.reader(), &survey, new, (now, crash_marker), progress)?;
+    replay(&old.reader(), &survey, new, now, crash_marker, progress)?;
     Ok((survey.entries.len() as u64, survey.lost))
 }
 
@@ -222,7 +222,7 @@ fn scan_store(store: &Store, owner: StoreOwner<'_>, now: WallMs) -> anyhow::Resu
     let mut packer = Packer::new();
     let trust = Trust::new(charter.clone()).with_scheme(owner.scheme);
     let own = LogDescriptor { certificate: owner.certificate.encode().into(), incarnation: incarnation.number };
-    let mut logs = recover_logs(&snapshot, &mut packer, &trust, (own_log, own))?;
+    let mut logs = recover_logs(&snapshot, &mut packer, &trust, own_log, own)?;
     let forks = strays::forks(old)?;
     for (log, fork) in &forks {
         if let Some(recovered) = logs.get_mut(log) {
@@ -264,7 +264,8 @@ fn replay(
     old: &Reader,
     scan: &StoreScan,
     store: &mut Store,
-    (now, crash_marker): (WallMs, CrashMarker),
+    now: WallMs,
+    crash_marker: CrashMarker,
     mut progress: impl FnMut(u64, u64),
 ) -> anyhow::Result<()> {
     let StoreScan { charter, logs, entries: found, .. } = scan;
@@ -346,7 +347,8 @@ fn recover_logs(
     snapshot: &Snapshot,
     packer: &mut Packer,
     trust: &Trust,
-    (own_log, own): (LogId, LogDescriptor),
+    own_log: LogId,
+    own: LogDescriptor,
 ) -> anyhow::Result<BTreeMap<LogId, RecoveredLog>> {
     let page = snapshot.log_rows()?;
     let corrupt = page.corrupt.iter().filter_map(|corruption| LogId::from_slice(&corruption.key));

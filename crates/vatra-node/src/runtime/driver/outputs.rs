@@ -168,7 +168,7 @@ impl Driver {
             for peer in peers {
                 let (mesh, origins) = (&self.mesh, &*shared.views.origins);
                 let sender = &mut Sender { mesh, packer: &mut self.packer, origins, compress_harder: false };
-                match shared.links.send_entries(sender, (*peer, Lane::from(class)), None, &frame, &mut last) {
+                match shared.links.send_entries(sender, *peer, Lane::from(class), None, &frame, &mut last) {
                     Ok(()) => drop(shared.metrics.pushed.inc_by(frame.len() as u64)),
                     Err(SendError::NoLink) => {}
                     Err(error) => {

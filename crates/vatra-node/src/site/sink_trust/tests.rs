@@ -42,7 +42,7 @@ impl TestSite {
             engine: EngineKind::Memory,
         };
         let dir = self.lab.path().join(name);
-        plan.create(&dir, ("UA".parse().unwrap(), &self.root), WallMs(1)).unwrap();
+        plan.create(&dir, "UA".parse().unwrap(), &self.root, WallMs(1)).unwrap();
         let config = NodeConfig::load(&dir).unwrap();
         SinkAuthority {
             own: Arc::new(own_keys(&dir, &config.key)),
