@@ -334,10 +334,8 @@ impl Projector {
             let view = digest_item.and_then(|_| loaded.view());
             (digest_item, view.map(|view| self.views.with_tombstone(snapshot, view)).transpose()?)
         };
-        let valid = rows.iter().filter(|(_, entry, _)| !self.views.is_past_end(entry));
-        let valid = valid.filter_map(|(row, entry, change)| Some(entry.authored(row.change_index, change.as_ref()?)));
-        let (after, missing) = Record::from_applicable(record, valid);
-        let missing = missing.into_iter().map(|(change, dependency)| (change.id, dependency)).collect();
+        let kept = rows.iter().filter_map(|(row, entry, change)| Some((&**entry, row.change_index, change.as_ref()?)));
+        let (after, missing) = self.rebuild_record(record, kept);
         Ok(Some(RebuiltRecord { id, digest_item, before, rows, dropped_pending, has_pending, after, missing }))
     }
 

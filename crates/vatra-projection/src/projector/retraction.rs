@@ -12,7 +12,7 @@ use vatra_model::charter::{Charter, LogEnd};
 use vatra_model::fork::stray_log;
 use vatra_model::limits::STRAYS_MAX;
 use vatra_model::view::Summary;
-use vatra_model::{Change, EntryHash, LogId, RecordId, RecordKind, Seq, codec};
+use vatra_model::{Change, ChangeId, EntryHash, LogId, RecordId, RecordKind, Seq, codec};
 use vatra_record::{MissingDependency, Record};
 use vatra_store::{PAGE_ROWS_MAX, PageLimits, ReadError, Snapshot, StreamRow};
 use vatra_stream::EventType;
@@ -391,11 +391,8 @@ impl Projector {
         record: RecordId,
     ) -> Result<(Vec<EmittedChange>, Record, Option<RecordKind>)> {
         let mut emitted = self.emitted_changes(snapshot, record)?;
-        let valid = emitted.iter().filter(|emitted| !self.views.is_past_end(&emitted.decoded));
-        let authored = valid.map(|emitted| emitted.decoded.authored(emitted.row.change_index, &emitted.change));
-        let (rebuilt, missing) = Record::from_applicable(record, authored);
-        let missing: BTreeMap<_, MissingDependency> =
-            missing.into_iter().map(|(authored, dependency)| (authored.id, dependency)).collect();
+        let changes = emitted.iter().map(|emitted| (&*emitted.decoded, emitted.row.change_index, &emitted.change));
+        let (rebuilt, missing) = self.rebuild_record(record, changes);
         for emitted in &mut emitted {
             emitted.dependency = missing.get(&emitted.decoded.change_id(emitted.row.change_index)).copied();
             summary_of(&emitted.row)?;
@@ -407,6 +404,21 @@ impl Projector {
             .transpose()?
             .map(|summary| summary.record_kind);
         Ok((emitted, rebuilt, kind))
+    }
+
+    /// Builds `record` from `changes`, each given with its entry and its index there, leaving out those past the ends of
+    /// their logs.
+    ///
+    /// Also returns the changes that could not be applied, each with the dependency that it lacks.
+    pub(super) fn rebuild_record<'c>(
+        &self,
+        record: RecordId,
+        changes: impl Iterator<Item = (&'c DecodedEntry, u16, &'c Change)>,
+    ) -> (Record, BTreeMap<ChangeId, MissingDependency>) {
+        let valid = changes.filter(|(entry, _, _)| !self.views.is_past_end(entry));
+        let (rebuilt, missing) =
+            Record::from_applicable(record, valid.map(|(entry, index, change)| entry.authored(index, change)));
+        (rebuilt, missing.into_iter().map(|(change, dependency)| (change.id, dependency)).collect())
     }
 
     /// Returns the changes of `record` that had events, without duplicates, in order of their first event.
