@@ -12,7 +12,6 @@ use vatra_node::core::local::LocalResult;
 use vatra_node::core::serve::{ResponseFrame, estimated_size};
 use vatra_node::core::{CoreInput, NodeCore, Output, SealingConfig};
 use vatra_node::health::metrics::Metrics;
-use vatra_projection::crash_marker::CrashMarker;
 use vatra_projection::rows::{STATE, StateRow, stored_state};
 use vatra_replica::{Batch, Now, ReceivedDescriptors, Replica, SentDescriptors};
 use vatra_store::{Commit, Store};
@@ -339,7 +338,7 @@ fn core_config(site: &Site, certificates: Vec<SignedCertificate>, seed: [u8; 32]
         software: "simulated".into(),
         sealing: SealingConfig { keys: site.sealing_keys(), hold: Vec::new() },
         seed,
-        crash_marker: CrashMarker::default(),
+        crash_marker: Box::default(),
         metrics: Arc::new(Metrics::register(&mut Registry::default())),
     }
 }

@@ -10,6 +10,7 @@ mod backlog;
 pub mod boot;
 mod calls;
 mod commit;
+pub(crate) mod crash_marker;
 mod deletion;
 mod disk;
 mod edits;

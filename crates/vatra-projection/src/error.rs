@@ -2,7 +2,6 @@
 
 use std::error::Error;
 use std::fmt;
-use std::io;
 
 use vatra_model::change::ChangeError;
 use vatra_model::codec::DecodeError;
@@ -80,7 +79,6 @@ from_errors! {
     UnpackError => "failed to unpack an entry",
     EntryError => "invalid entry",
     ChangeError => "failed to decode a change",
-    io::Error => "file operation failed",
 }
 
 /// Converts an error or a missing value into a [`ProjectionError`] with a message.

@@ -170,7 +170,9 @@ pub struct Projector {
     /// The changes that have no effect.
     pub quarantine: Arc<Quarantine>,
     /// Records the entry being processed, for poison-entry detection.
-    pub crash_marker: CrashMarker,
+    pub crash_marker: Box<dyn CrashMarker>,
+    /// The change being applied: log, sequence number and index in the entry. It remains set after a panic.
+    current_change: Option<(LogId, Seq, u16)>,
     /// Compresses entries for the store.
     pub packer: Packer,
     /// The store state as of the last durable commit.
@@ -236,7 +238,8 @@ impl Projector {
             views,
             metrics,
             quarantine,
-            crash_marker: CrashMarker::default(),
+            crash_marker: Box::default(),
+            current_change: None,
             packer: Packer::new(),
             state,
             incarnation,
@@ -278,7 +281,7 @@ impl Projector {
                 Err(panic) => {
                     self.packer = Packer::new();
                     self.metrics.panics.inc();
-                    match self.crash_marker.current_change.take() {
+                    match self.current_change.take() {
                         Some(at) if skipped.len() < PANICS_MAX && skipped.insert(at) => {
                             let (log, seq, index) = at;
                             tracing::error!(%log, seq = seq.0, index, "change caused a panic and will be quarantined; this is a bug");
@@ -334,7 +337,7 @@ impl Projector {
             }
             round.out.next_entry += 1;
         }
-        self.crash_marker.current_change = None;
+        self.current_change = None;
         self.emit_part_notices(&mut round)?;
         self.recount_events(&mut round)?;
         self.crash_marker.begin_group(round.entries.len());
@@ -369,7 +372,7 @@ impl Projector {
         }
         let retracted = projected.events.iter().filter(|event| event.event_type.is_retraction()).count();
         self.metrics.retracted.inc_by(retracted as u64);
-        self.crash_marker.mark_stored(projected.hashes.iter().copied());
+        self.crash_marker.mark_stored(&projected.hashes);
         self.quarantine.add(&projected.quarantined);
         for change in &projected.quarantined {
             self.metrics.count_quarantined(change.reason);
@@ -461,7 +464,7 @@ impl Projector {
         }
         for index in 0..header.change_count {
             let at = (round.entries[entry_index].stored, header.seq, index);
-            self.crash_marker.current_change = Some(at);
+            self.current_change = Some(at);
             if round.skipped.contains(&at) {
                 let decoded = round.entries[entry_index].clone();
                 round.quarantine(&decoded, index, Reason::Panicked);

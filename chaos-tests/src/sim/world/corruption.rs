@@ -6,7 +6,6 @@ use vatra_model::{LogId, Seq};
 use vatra_node::core::Request;
 use vatra_node::core::serve::{ResponseFrame, serve};
 use vatra_node::maintenance::StoreOwner;
-use vatra_projection::crash_marker::CrashMarker;
 use vatra_replica::Input;
 use vatra_store::{PAGE_ROWS_MAX, PageLimits, Space};
 
@@ -102,7 +101,7 @@ impl World {
         let stopped = &mut self.nodes[node];
         let now = stopped.now(self.now_us).wall;
         let site = &stopped.site;
-        let (scheme, crash_marker) = (self.setup.scheme(), CrashMarker::default());
+        let (scheme, crash_marker) = (self.setup.scheme(), Box::default());
         let owner = StoreOwner {
             certificate: &site.certificate,
             charter: &site.charter,

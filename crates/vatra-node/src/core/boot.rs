@@ -23,6 +23,7 @@ use vatra_store::{
 };
 use vatra_stream::StoreId;
 
+use super::crash_marker::CrashMarkerFile;
 use super::{NodeCore, NodeDisk, SealingConfig};
 use crate::config::{EngineKind, NodeConfig, NotAdmitted};
 use crate::health::disk_wait::DiskWait;
@@ -45,7 +46,7 @@ pub struct CoreConfig {
     /// Keys and settings for sealing and decrypting entries.
     pub sealing: SealingConfig,
     /// Marker that records the entry being processed, so that a crash can be attributed to it.
-    pub crash_marker: CrashMarker,
+    pub crash_marker: Box<dyn CrashMarker>,
     /// Metrics that the core updates.
     pub metrics: Arc<Metrics>,
 }
@@ -72,7 +73,7 @@ impl NodeCore {
             software: concat!("vatra ", env!("CARGO_PKG_VERSION")).to_owned(),
             seed: random()?,
             sealing: config.sealing.clone(),
-            crash_marker: CrashMarker::open(&crash_marker_path(config)),
+            crash_marker: Box::new(CrashMarkerFile::open(&crash_marker_path(config))),
             metrics,
         };
         NodeCore::start(store, fence, config, now)

@@ -21,7 +21,7 @@ impl Projector {
         record: RecordId,
         mut dependencies: Vec<MissingDependency>,
     ) -> Result<Vec<UnblockedChange>> {
-        let (at, current_entry) = (self.crash_marker.current_change, round.out.hashes.last().copied());
+        let (at, current_entry) = (self.current_change, round.out.hashes.last().copied());
         let mut unblocked = Vec::new();
         while let Some(dependency) = dependencies.pop() {
             let capacity = CHUNK_UNBLOCKED_MAX.saturating_sub(round.unblocked);
@@ -49,7 +49,7 @@ impl Projector {
             }
         }
         // Applying pending changes overwrote the crash marker. Point it back at the entry being projected.
-        self.crash_marker.current_change = at;
+        self.current_change = at;
         if let Some(entry) = current_entry {
             self.crash_marker.begin(entry);
         }
@@ -90,7 +90,7 @@ impl Projector {
     ) -> Option<UnblockedChange> {
         let location = pending.location();
         let at = (location.log, location.seq, location.index);
-        self.crash_marker.current_change = Some(at);
+        self.current_change = Some(at);
         state.is_changed = true;
         state.pending_updates.insert(key, None);
         if self.views.is_past_end(&pending.entry) || round.is_hidden(&pending.entry, pending.index) {
@@ -140,7 +140,7 @@ impl Projector {
                 tracing::error!(%record, error = format!("{error:#}"), "failed to apply pending changes");
             }
         }
-        self.crash_marker.current_change = None;
+        self.current_change = None;
         Ok(())
     }
 

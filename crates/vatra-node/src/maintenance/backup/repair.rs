@@ -37,6 +37,7 @@ use super::files::{display_path, exchange, finalize_store, remove_dir, sibling_p
 use crate::bundles::RESERVED_BYTES;
 use crate::config::NodeConfig;
 use crate::core::boot;
+use crate::core::crash_marker::CrashMarkerFile;
 use crate::health::free_space;
 use crate::runtime::address_book::{ADDRESS_BOOK_KEY, RESOLVED_NAMES_KEY};
 
@@ -79,7 +80,7 @@ pub fn repair(config: &NodeConfig, now: WallMs, progress: impl FnMut(u64, u64)) 
     remove_dir(&staged)?;
     check_staging_space(store_path, old.reader().disk_bytes())?;
     let rebuilt = boot::open_at(config, &staged).and_then(|mut new| {
-        let crash_marker = CrashMarker::open(&boot::crash_marker_path(config));
+        let crash_marker = Box::new(CrashMarkerFile::open(&boot::crash_marker_path(config)));
         let owner = StoreOwner {
             certificate: &config.certificate,
             charter: &config.charter,
@@ -153,7 +154,7 @@ pub struct StoreOwner<'a> {
     /// Sealing keys of the node. Entries that they cannot decrypt are decrypted later, when the node gets the key.
     pub keys: SealingKeys,
     /// Poison-entry marker, so that the rebuild also skips entries that crash the process.
-    pub crash_marker: CrashMarker,
+    pub crash_marker: Box<dyn CrashMarker>,
 }
 
 /// Fills the empty store `new` with the readable entries of `old`. Returns the numbers of recovered and lost entries.
@@ -265,7 +266,7 @@ fn replay(
     scan: &StoreScan,
     store: &mut Store,
     now: WallMs,
-    crash_marker: CrashMarker,
+    crash_marker: Box<dyn CrashMarker>,
     mut progress: impl FnMut(u64, u64),
 ) -> anyhow::Result<()> {
     let StoreScan { charter, logs, entries: found, .. } = scan;

@@ -5,7 +5,19 @@ use vatra_model::limits::PENDING_CHANGES_MAX;
 use vatra_record::RejectReason;
 
 use super::*;
-use crate::crash_marker::simulate_abort;
+
+/// The marker of a process whose predecessors crashed on one entry.
+struct Poisoned(EntryHash);
+
+impl CrashMarker for Poisoned {
+    fn is_poison(&self, entry: &EntryHash) -> bool {
+        *entry == self.0
+    }
+
+    fn chunk_entries_max(&self) -> usize {
+        1
+    }
+}
 
 /// Returns the ID of the entry's first change.
 fn id_of(entry: &CheckedEntry) -> ChangeId {
@@ -85,16 +97,11 @@ fn backlog_resumes_after_restart() {
 
 #[test]
 fn poison_entry_is_stored_but_not_applied() {
-    let dir = tempfile::tempdir().expect("failed to create temporary directory");
-    let path = dir.path().join("crash-marker");
     let mut fixture = ProjectorFixture::new();
     let alert = create(1);
     let record = record_id(member(UA), &alert);
     let poison = fixture.entry(UA, &[Change::Create(alert)]);
-    for _ in 0..2 {
-        simulate_abort(&path, poison.hash());
-    }
-    fixture.projector.crash_marker = CrashMarker::open(&path);
+    fixture.projector.crash_marker = Box::new(Poisoned(poison.hash()));
     let good = fixture.entry(UA, &[Change::Create(create(2))]);
     let (events, commits) = fixture.ingest(vec![poison.clone(), good]);
     assert_eq!(events, [(EventType::AlertCreated, record_id(member(UA), &create(2)))]);
@@ -120,15 +127,10 @@ fn poison_entry_is_stored_but_not_applied() {
 
 #[test]
 fn origin_with_repeated_crashes_is_quarantined() {
-    let dir = tempfile::tempdir().expect("failed to create temporary directory");
-    let path = dir.path().join("crash-marker");
     let mut fixture = ProjectorFixture::new();
     for number in 0..3 {
         let poison = fixture.entry(LT, &[by_lt(Change::Create(create(number)))]);
-        for _ in 0..2 {
-            simulate_abort(&path, poison.hash());
-        }
-        fixture.projector.crash_marker = CrashMarker::open(&path);
+        fixture.projector.crash_marker = Box::new(Poisoned(poison.hash()));
         assert_eq!(fixture.ingest(vec![poison]).0, []);
     }
     assert_eq!(
