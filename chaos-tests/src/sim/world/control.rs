@@ -1,7 +1,7 @@
 //! The test interface of a world: writes, link cuts, crashes, restarts, full disks, restores and convergence checks.
 
 use vatra_model::Class;
-use vatra_node::core::StaleStore;
+use vatra_node::core::StartError;
 use vatra_node::core::local::LocalOp;
 use vatra_replica::Input;
 use vatra_store::ReadOnlyReason;
@@ -158,7 +158,7 @@ impl World {
         if let Err(error) = self.nodes[node].start(self.now_us, &self.setup, linked) {
             // A restored store that cannot be written must not serve the records that were erased since. The node
             // is started again later.
-            if error.is::<StaleStore>() && self.nodes[node].disk.is_full {
+            if matches!(error.downcast_ref(), Some(StartError::StaleStore(_))) && self.nodes[node].disk.is_full {
                 return;
             }
             return self.violation(format!("node {node} failed to start: {error:#} (L4)"));

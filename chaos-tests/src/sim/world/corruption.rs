@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use vatra_model::{LogId, Seq};
 use vatra_node::core::Request;
+use vatra_node::core::error_chain;
 use vatra_node::core::serve::{ResponseFrame, serve};
 use vatra_node::maintenance::StoreOwner;
 use vatra_replica::Input;
@@ -128,7 +129,7 @@ impl World {
                 Ok(true)
             });
             rest = result.unwrap_or_else(|error| {
-                self.violation(format!("node {index} failed to serve a request: {error:#} (O1)"));
+                self.violation(format!("node {index} failed to serve a request: {} (O1)", error_chain(&error)));
                 None
             });
         }

@@ -6,7 +6,6 @@
 
 use std::sync::Arc;
 
-use anyhow::Context;
 use vatra_model::pack::Packer;
 use vatra_model::{CheckedEntry, MonoMs, Position, Public};
 use vatra_projection::entry_codec::unpack_entry;
@@ -19,7 +18,7 @@ use super::erasure::ErasureState;
 use super::follow_up::FollowUps;
 use super::origin_quarantine::OriginQuarantine;
 use super::pruning::Pruning;
-use super::{NodeCore, Output, ReaderUpdate};
+use super::{CoreError, NodeCore, Output, ReaderUpdate, error_chain};
 
 /// Delay before the backlog is retried after a step has failed.
 const RETRY_DELAY_MS: u64 = 1_000;
@@ -56,7 +55,7 @@ impl Default for Backlog {
 }
 
 /// One bounded unit of background work.
-type Step = fn(&mut NodeCore, Now) -> anyhow::Result<()>;
+type Step = fn(&mut NodeCore, Now) -> Result<(), CoreError>;
 
 impl NodeCore {
     /// Runs every step once. A failing step does not prevent the others from running.
@@ -81,7 +80,7 @@ impl NodeCore {
         for (task, step) in steps {
             if let Err(error) = step(self, now) {
                 self.backlog.retry_at = Some(now.mono.plus(RETRY_DELAY_MS));
-                tracing::error!(task, error = format!("{error:#}"), "background task failed; retrying");
+                tracing::error!(task, error = error_chain(&error), "background task failed; retrying");
             }
         }
     }
@@ -109,7 +108,7 @@ impl NodeCore {
     }
 
     /// Retries, once, the entries that another software version quarantined.
-    fn retry_quarantined(&mut self, now: Now) -> anyhow::Result<()> {
+    fn retry_quarantined(&mut self, now: Now) -> Result<(), CoreError> {
         let locations = self.projector.quarantine.take_retries();
         if locations.is_empty() {
             return Ok(());
@@ -120,7 +119,7 @@ impl NodeCore {
             match self.retry_entry(now, &mut packer, location) {
                 Ok(()) => tracing::info!(%log, seq, "retried entry quarantined by another version"),
                 Err(error) => {
-                    tracing::error!(%log, seq, error = format!("{error:#}"), "failed to retry entry; it remains quarantined")
+                    tracing::error!(%log, seq, error = error_chain(&error), "failed to retry entry; it remains quarantined")
                 }
             }
         }
@@ -132,22 +131,29 @@ impl NodeCore {
         now: Now,
         packer: &mut Packer,
         location: ChangeLocation,
-    ) -> anyhow::Result<()> {
+    ) -> Result<(), CoreError> {
         let entry = self.stored_entry(packer, location)?;
         let row = quarantine::key(location.log, location.seq, location.index);
         self.project_more(now, vec![Arc::new(entry)], Some(row))
     }
 
-    fn stored_entry(&self, packer: &mut Packer, location: ChangeLocation) -> anyhow::Result<CheckedEntry> {
+    fn stored_entry(&self, packer: &mut Packer, location: ChangeLocation) -> Result<CheckedEntry, CoreError> {
         let snapshot = self.projector.views.reader.snapshot()?;
-        let bytes = snapshot.entry(location.log, location.seq)?.context("entry is missing from the store")?;
-        let origin = self.projector.views.origins.get(&location.log).context("log descriptor is missing")?;
+        let bytes = snapshot
+            .entry(location.log, location.seq)?
+            .ok_or(CoreError::Inconsistent("entry is missing from the store"))?;
+        let origin = self
+            .projector
+            .views
+            .origins
+            .get(&location.log)
+            .ok_or(CoreError::Inconsistent("log descriptor is missing"))?;
         Ok(unpack_entry(packer, &bytes)?.check(&Public::new(&origin.node.0)?)?)
     }
 
     /// Applies pending changes that did not fit in the commit that delivered their dependencies, and continues
     /// retractions caused by revocations.
-    fn continue_projection(&mut self, now: Now) -> anyhow::Result<()> {
+    fn continue_projection(&mut self, now: Now) -> Result<(), CoreError> {
         self.projector.set_clock(now.mono);
         if self.projector.has_due_work() { self.project_more(now, Vec::new(), None) } else { Ok(()) }
     }
@@ -159,7 +165,7 @@ impl NodeCore {
         now: Now,
         entries: Vec<Arc<CheckedEntry>>,
         quarantine_key: Option<Vec<u8>>,
-    ) -> anyhow::Result<()> {
+    ) -> Result<(), CoreError> {
         let batch = Batch { entries, hlc: self.projector.state.hlc, ..Batch::default() };
         let projected = self.project_and_commit(now, &batch, 0, quarantine_key)?;
         self.publish(projected);
@@ -167,7 +173,7 @@ impl NodeCore {
     }
 
     /// Emits events for records that have expired since the last call, according to the wall clock.
-    fn emit_expiry_events(&mut self, now: Now) -> anyhow::Result<()> {
+    fn emit_expiry_events(&mut self, now: Now) -> Result<(), CoreError> {
         let Some(notices) = self.projector.notices(now.wall, self.disk.next_position())? else { return Ok(()) };
         if !notices.commit.stream.is_empty() {
             self.commit_rows(&notices.commit)?;

@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, anyhow, bail};
 use sha2::{Digest, Sha256};
 use vatra_model::certificate::{NodeCertificate, SignedCertificate};
 use vatra_model::charter::Charter;
@@ -24,7 +23,7 @@ use vatra_store::{
 use vatra_stream::StoreId;
 
 use super::crash_marker::CrashMarkerFile;
-use super::{NodeCore, NodeDisk, SealingConfig};
+use super::{CoreError, NodeCore, NodeDisk, RandomError, SealingConfig, StartError, error_chain};
 use crate::config::{EngineKind, NodeConfig, NotAdmitted};
 use crate::health::disk_wait::DiskWait;
 use crate::health::metrics::Metrics;
@@ -58,13 +57,15 @@ pub(crate) fn crash_marker_path(config: &NodeConfig) -> PathBuf {
 
 impl NodeCore {
     /// Opens or creates the node's store and starts a core on it.
-    pub(crate) fn open(config: &NodeConfig, metrics: Arc<Metrics>, now: Now) -> anyhow::Result<(NodeCore, StoreId)> {
+    pub(crate) fn open(
+        config: &NodeConfig,
+        metrics: Arc<Metrics>,
+        now: Now,
+    ) -> Result<(NodeCore, StoreId), StartError> {
         let store = open_waiting_for_lock(config)?;
-        let fence = Fence::load(&fence_path(config))
-            .context("failed to load the fence file, which records how far this node has written")?;
+        let fence = Fence::load(&fence_path(config)).map_err(StartError::Fence)?;
         let current_charter = newest_charter(&store.reader(), &config.charter)?;
-        NotAdmitted::check(&current_charter, &config.certificate)
-            .map_err(|error| anyhow!("{error}; {}", error.remedy()))?;
+        NotAdmitted::check(&current_charter, &config.certificate).map_err(StartError::NotAdmitted)?;
         let config = CoreConfig {
             secret: config.key.secret(),
             certificate: config.certificate.clone(),
@@ -91,7 +92,7 @@ impl NodeCore {
         mut fence: Fence,
         config: CoreConfig,
         now: Now,
-    ) -> anyhow::Result<(NodeCore, StoreId)> {
+    ) -> Result<(NodeCore, StoreId), StartError> {
         let reader = store.reader();
         let mut commit = Commit::default();
         let state = stored_state(&reader)?;
@@ -108,9 +109,7 @@ impl NodeCore {
             None => next_incarnation(&reader, &fence, &stored, config.certificate.certificate(), first)?,
         };
         let store_id = match reader.meta(MetaKey::STORE_ID)? {
-            Some(bytes) if reason.is_none() => {
-                StoreId(bytes.try_into().ok().context("the store ID is corrupt; run `vatra fsck`")?)
-            }
+            Some(bytes) if reason.is_none() => StoreId(bytes.try_into().map_err(|_| StartError::CorruptStoreId)?),
             // A new incarnation may reuse stream positions, because it continues from an older copy of the store. A new
             // store ID invalidates the existing cursors.
             _ => {
@@ -128,10 +127,10 @@ impl NodeCore {
         // If the disk is read-only, the node still starts and serves its data; the start is then recorded before any
         // other write. Commit to the store before updating the fence: a fence that is ahead of the store would look
         // like a rollback on the next start.
-        let recorded = store.commit(&commit).map_err(anyhow::Error::new);
+        let recorded = store.commit(&commit).map_err(CoreError::from);
         let recorded = recorded.and_then(|()| Ok(fence.record_start(number, incarnation.boot)?));
         let pending_start = recorded.err().map(|error| {
-            tracing::error!(error = format!("{error:#}"), "failed to record node start in the store or fence");
+            tracing::error!(error = error_chain(&error), "failed to record node start in the store or fence");
             commit
         });
         if let Some(reason) = reason {
@@ -153,7 +152,7 @@ impl NodeCore {
         };
         let restored =
             Restored { incarnation: number, opened, boot: incarnation.boot, hlc: state.hlc, logs: stored.logs };
-        let replica = Replica::new(replica, restored, now).context("failed to start the replica")?;
+        let replica = Replica::new(replica, restored, now).map_err(StartError::Replica)?;
         for reject in replica.skipped_logs() {
             tracing::error!(%reject, "ignoring stored log that the charter does not admit; it will be fetched from peers once a charter \
                  admits it");
@@ -181,27 +180,23 @@ fn derive_bytes<const N: usize>(seed: &[u8; 32], purpose: &str) -> [u8; N] {
 /// Time to wait for another process to release the store. `vatra doctor` briefly opens the store of a stopped node.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 
-fn open_waiting_for_lock(config: &NodeConfig) -> anyhow::Result<Store> {
+fn open_waiting_for_lock(config: &NodeConfig) -> Result<Store, OpenError> {
     let deadline = Instant::now() + LOCK_TIMEOUT;
     loop {
         match open(config) {
-            Err(error) if is_locked(&error) && Instant::now() < deadline => std::thread::sleep(LOCK_TIMEOUT / 100),
+            Err(OpenError::Locked { .. }) if Instant::now() < deadline => std::thread::sleep(LOCK_TIMEOUT / 100),
             result => return result,
         }
     }
 }
 
-fn is_locked(error: &anyhow::Error) -> bool {
-    matches!(error.downcast_ref(), Some(OpenError::Locked { .. }))
-}
-
 /// Opens the node's store without starting a core. Used at startup and by offline checks.
-pub(crate) fn open(config: &NodeConfig) -> anyhow::Result<Store> {
+pub(crate) fn open(config: &NodeConfig) -> Result<Store, OpenError> {
     open_at(config, &config.store.path)
 }
 
 /// Opens the store at `path` with the node's configured engine.
-pub(crate) fn open_at(config: &NodeConfig, path: &Path) -> anyhow::Result<Store> {
+pub(crate) fn open_at(config: &NodeConfig, path: &Path) -> Result<Store, OpenError> {
     let options = OpenOptions {
         engine: match config.store.engine {
             EngineKind::Redb => vatra_store::EngineKind::Redb,
@@ -212,9 +207,10 @@ pub(crate) fn open_at(config: &NodeConfig, path: &Path) -> anyhow::Result<Store>
         compress_entry: vatra_projection::entry_codec::compress_entry,
     };
     if config.store.engine == EngineKind::Memory {
-        return Ok(Store::open_memory(&MemoryDisk::new())?);
+        return Store::open_memory(&MemoryDisk::new())
+            .map_err(|source| OpenError::Engine { dir: path.to_owned(), source });
     }
-    Ok(Store::open(path, options)?)
+    Store::open(path, options)
 }
 
 /// Returns the path of the fence file. It is outside the store directory, so that restoring the store does not also
@@ -233,7 +229,7 @@ fn next_incarnation(
     stored: &StoredLogs,
     me: &NodeCertificate,
     first: IncarnationRow,
-) -> anyhow::Result<(IncarnationRow, Option<&'static str>)> {
+) -> Result<(IncarnationRow, Option<&'static str>), CoreError> {
     let Some(incarnation) = current_incarnation(reader)? else {
         let lost = "the store is empty but a fence file exists: the previous store was lost or deleted";
         return Ok((first, (*fence.state() != FenceState::Absent).then_some(lost)));
@@ -251,7 +247,7 @@ pub(crate) fn new_incarnation_reason(
     stored: &StoredLogs,
     me: &NodeCertificate,
     incarnation: IncarnationRow,
-) -> anyhow::Result<Option<&'static str>> {
+) -> Result<Option<&'static str>, CoreError> {
     Ok(match fence.state() {
         // The end of this node's log is unknown. Reusing a sequence number would fork the log.
         _ if !stored.knows_log_ends(me, incarnation.number) => {
@@ -270,14 +266,11 @@ pub(crate) fn new_incarnation_reason(
 }
 
 /// Merges the stored charter with the `configured` one and returns the result. Both must belong to the same federation.
-pub(crate) fn newest_charter(reader: &Reader, configured: &Charter) -> anyhow::Result<Charter> {
+pub(crate) fn newest_charter(reader: &Reader, configured: &Charter) -> Result<Charter, StartError> {
     let Some(bytes) = reader.meta(MetaKey::CHARTER)? else { return Ok(configured.clone()) };
-    let stored = Charter::decode(&bytes).context("the stored charter failed verification; run `vatra fsck`")?;
+    let stored = Charter::decode(&bytes).map_err(StartError::CorruptCharter)?;
     if stored.founding_hash() != configured.founding_hash() {
-        bail!(
-            "the charter file and the store belong to different federations; put the correct charter file next to \
-             node.toml"
-        );
+        return Err(StartError::ForeignCharter);
     }
     let merged = stored.merged(&configured.encode())?;
     // If the two charters have diverged, the operator selects a branch by installing a file with a higher epoch.
@@ -305,7 +298,7 @@ impl StoredLogs {
 }
 
 /// Loads the state of all logs from the store, including entries beyond gaps, fork proofs and strays.
-pub(crate) fn restore_logs(reader: &Reader) -> anyhow::Result<StoredLogs> {
+pub(crate) fn restore_logs(reader: &Reader) -> Result<StoredLogs, CoreError> {
     let page = reader.log_rows()?;
     for corruption in &page.corrupt {
         tracing::error!(%corruption, "log row is corrupt; run `vatra fsck`");
@@ -343,7 +336,7 @@ pub(crate) fn rows_from(
     from: u64,
     end: u64,
     corrupt_tails: &mut BTreeSet<LogId>,
-) -> anyhow::Result<Vec<AheadRow>> {
+) -> Result<Vec<AheadRow>, CoreError> {
     let mut rows = Vec::new();
     let mut from = Seq(from);
     let mut past_end = 0;
@@ -366,9 +359,8 @@ pub(crate) fn rows_from(
 }
 
 /// Returns random bytes from the operating system.
-pub(crate) fn random<const N: usize>() -> anyhow::Result<[u8; N]> {
+pub(crate) fn random<const N: usize>() -> Result<[u8; N], RandomError> {
     let mut bytes = [0; N];
-    getrandom::fill(&mut bytes)
-        .map_err(|error| anyhow::anyhow!("failed to get random bytes from the operating system: {error}"))?;
+    getrandom::fill(&mut bytes).map_err(RandomError)?;
     Ok(bytes)
 }

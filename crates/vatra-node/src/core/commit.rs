@@ -13,7 +13,7 @@ use vatra_store::Health;
 use super::boot::restore_logs;
 use super::disk::LostBatch;
 use super::local::LocalError;
-use super::{NodeCore, Output, ReaderUpdate, Request};
+use super::{CoreError, NodeCore, Output, ReaderUpdate, Request, error_chain};
 
 impl NodeCore {
     /// Flushes everything that the replica has accepted into one batch, commits it and queues the resulting outputs.
@@ -101,7 +101,7 @@ impl NodeCore {
                     positions.extend(self.publish(projected));
                 }
                 Err(error) => {
-                    tracing::error!(error = format!("{error:#}"), "failed to commit batch");
+                    tracing::error!(error = error_chain(&error), "failed to commit batch");
                     self.imports.values_mut().for_each(|import| import.is_stored = false);
                     self.disk.lost_batch =
                         Some(LostBatch { id: batch.id, incarnation, since: now.wall, last_attempt: None });
@@ -122,7 +122,7 @@ impl NodeCore {
         batch: &Batch,
         from: usize,
         obsolete: Option<Vec<u8>>,
-    ) -> anyhow::Result<ProjectedChunk> {
+    ) -> Result<ProjectedChunk, CoreError> {
         let mut projected = self.projector.project(batch, from, self.me.key, self.disk.next_position(), now.wall)?;
         // Put the deletion first, because the same commit may insert the row again.
         projected.commit.index.splice(0..0, obsolete.map(|key| (key, None)));
@@ -147,7 +147,7 @@ impl NodeCore {
             }
             Err(error) => {
                 if is_first {
-                    let error = format!("{error:#}");
+                    let error = error_chain(&error);
                     tracing::error!(error, "failed to read store; ingestion is suspended until it is readable");
                     // Fail the waiting calls now rather than when the disk recovers.
                     let error = self.write_error();
@@ -235,7 +235,7 @@ impl NodeCore {
             Ok((headers, stray)) => {
                 self.queued_inputs.push(Input::HeadersLoaded { log, from, count_max, headers, stray })
             }
-            Err(error) => tracing::error!(%log, error = format!("{error:#}"), "failed to read log headers"),
+            Err(error) => tracing::error!(%log, error = error_chain(&error), "failed to read log headers"),
         }
     }
 }

@@ -13,11 +13,11 @@ use vatra_projection::rows::DELETION_PROGRESS;
 use vatra_replica::{Input, Now};
 use vatra_store::{Commit, CommitError, Snapshot};
 
-use super::NodeCore;
 use super::calls::Outcome;
 use super::erasure::encode_statements;
 use super::local::{LocalError, Receipt};
 use super::pruning::encode_checkpoints;
+use super::{CoreError, NodeCore, error_chain};
 
 /// Minimum and maximum interval at which grace periods are stored and checked, in milliseconds. Within these bounds, the
 /// interval is one sixteenth of the grace period.
@@ -70,7 +70,7 @@ impl NodeCore {
     }
 
     /// Stores the grace periods, and marks the statements as due whose period has ended.
-    pub(super) fn end_grace_periods(&mut self, now: Now) -> anyhow::Result<()> {
+    pub(super) fn end_grace_periods(&mut self, now: Now) -> Result<(), CoreError> {
         let grace_ms = self.replica.trust().charter().current().grace_ms();
         let (state, tick) = (&mut self.backlog.deletion, now.mono.plus((grace_ms / 16).clamp(TICK_MS.0, TICK_MS.1)));
         // A new charter may have shortened the interval.
@@ -109,7 +109,7 @@ impl NodeCore {
     }
 
     /// Requests the missing entries from peers: at once after progress or a new link, and otherwise with backoff.
-    pub(super) fn refetch_missing(&mut self, now: Now) -> anyhow::Result<()> {
+    pub(super) fn refetch_missing(&mut self, now: Now) -> Result<(), CoreError> {
         self.record_stalled_gaps(now)?;
         let (progress, state) = (self.views().origins.deletion_progress(), &mut self.backlog.deletion);
         if progress.missing.is_empty() && state.attempted.0.is_empty() {
@@ -194,9 +194,8 @@ impl NodeCore {
         let own = missing.entry_ranges().filter(|(log, _, _)| is_own(*log));
         let own = own.flat_map(|(log, from, to)| (from..to.min(self.replica.extent(&log))).map(move |seq| (log, seq)));
         for (log, seq) in own.take(CONFIRMED_ENTRIES_MAX) {
-            let entries = views
-                .branches(snapshot, log, Seq(seq))
-                .map_err(|error| LocalError::Unreadable(format!("{error:#}")))?;
+            let entries =
+                views.branches(snapshot, log, Seq(seq)).map_err(|error| LocalError::Unreadable(error_chain(&error)))?;
             if entries.is_empty() {
                 absent.insert_entries(log, seq, seq + 1);
             }

@@ -7,7 +7,7 @@ use vatra_projection::rows::{IncarnationRow, STATE};
 use vatra_replica::Now;
 use vatra_store::{Commit, CommitError, Fence, FenceError, Health, ReadOnlyReason, Store};
 
-use super::NodeCore;
+use super::{NodeCore, error_chain};
 use crate::health::disk_wait::DiskWait;
 
 /// Interval between attempts to write to a read-only store, or to read it after a lost batch.
@@ -121,7 +121,7 @@ impl NodeDisk {
         };
         let reason = error.reason();
         if self.fence_failure.is_none() {
-            let error = format!("{:#}", anyhow::Error::new(error));
+            let error = error_chain(&error);
             tracing::error!(error, "failed to write fence file; publishing is suspended");
             self.fence_failure = Some((reason, now));
         }

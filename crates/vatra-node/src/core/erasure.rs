@@ -7,7 +7,6 @@
 
 use std::collections::BTreeSet;
 
-use anyhow::Context;
 use vatra_model::erasure::{ChangeRef, ErasureLedger, HeldStatement, STATEMENT_ITEMS_MAX, Statement};
 use vatra_model::pacing::Backoff;
 use vatra_model::view::View;
@@ -18,9 +17,9 @@ use vatra_projection::views::has_position;
 use vatra_replica::{Batch, Input, Now};
 use vatra_store::Snapshot;
 
-use super::NodeCore;
 use super::calls::Outcome;
 use super::local::{LocalError, check_writer};
+use super::{CoreError, NodeCore, StartError, error_chain};
 
 /// Pause between two steps of removing records or of scanning for records to prune, in milliseconds.
 pub(super) const STEP_INTERVAL_MS: u64 = 4;
@@ -29,14 +28,6 @@ const IMMEDIATE_STEPS: usize = 4;
 /// Minimum and maximum interval between checks for changes that this member must erase, in milliseconds. It doubles
 /// after each check, and starts again with each new statement.
 const CHECK_INTERVAL: Backoff = Backoff { min_ms: 1_000, max_ms: 60_000 };
-
-/// Context of the error with which a node refuses to start from a restored store that it cannot write to.
-#[derive(Clone, Copy, Debug, thiserror::Error)]
-#[error(
-    "failed to remove records that were erased after this copy of the store was made; make the store writable, for \
-     example by freeing disk space, and start the node again"
-)]
-pub struct StaleStore;
 
 #[derive(Default)]
 pub(super) struct ErasureState {
@@ -68,7 +59,7 @@ impl NodeCore {
     /// Builds the statements that erase one of this member's records and its parts.
     pub(super) fn erase(&self, snapshot: &Snapshot, view: &View, reason: &str) -> Result<Outcome, LocalError> {
         check_writer(self.me.member, &[view.summary().owner])?;
-        let unreadable = |error: ProjectionError| LocalError::Unreadable(format!("{error:#}"));
+        let unreadable = |error: ProjectionError| LocalError::Unreadable(error_chain(&error));
         let (views, mut named) = (self.views(), Vec::new());
         for record in views.with_parts(snapshot, view.id()).map_err(unreadable)?.records() {
             // Always include a record's first change, regardless of its author. This tells other writers which of their
@@ -100,18 +91,18 @@ impl NodeCore {
     ///
     /// This includes erasures that appear only in the list next to the fence, as happens after an old store has been
     /// restored.
-    pub(super) fn restore_erasures(&mut self, now: Now) -> anyhow::Result<()> {
+    pub(super) fn restore_erasures(&mut self, now: Now) -> Result<(), StartError> {
         let stored = self.views().origins.erasure_ledger();
-        let mut all = ErasureLedger::decode(&self.disk.fence.erasures())?;
+        let mut all = ErasureLedger::decode(&self.disk.fence.erasures()).map_err(CoreError::from)?;
         self.backlog.erasure.persisted = all.clone();
         all.merge(&stored);
         all.apply_charter(self.replica.trust().charter());
         if all != stored {
             let batch = Batch { removals: Some(all.clone()), hlc: self.projector.state.hlc, ..Batch::default() };
-            let projected = self.project_and_commit(now, &batch, 0, None).context(StaleStore)?;
+            let projected = self.project_and_commit(now, &batch, 0, None).map_err(StartError::StaleStore)?;
             self.publish(projected);
             while self.projector.has_removal_work() {
-                self.removal_step(now).context(StaleStore)?;
+                self.removal_step(now).map_err(StartError::StaleStore)?;
             }
         }
         // A full disk must not prevent startup. The backlog finishes the work once there is space.
@@ -145,7 +136,7 @@ impl NodeCore {
             named.erased.iter().map(|(change, erased)| origins.masked_record(change, erased.record)).collect();
     }
 
-    fn persist_erasure_list(&mut self) -> anyhow::Result<()> {
+    fn persist_erasure_list(&mut self) -> Result<(), CoreError> {
         let forgotten = self.views().origins.erasure_ledger();
         if forgotten != self.backlog.erasure.persisted {
             self.disk.wait.track(|| self.disk.fence.save_erasures(&forgotten.encode()))?;
@@ -154,7 +145,7 @@ impl NodeCore {
         Ok(())
     }
 
-    fn removal_step(&mut self, now: Now) -> anyhow::Result<()> {
+    fn removal_step(&mut self, now: Now) -> Result<(), CoreError> {
         let projected = self.projector.project_removal_step(self.me.key, self.disk.next_position(), now.wall)?;
         if !projected.commit.is_empty() {
             self.commit_rows(&projected.commit)?;
@@ -172,7 +163,7 @@ impl NodeCore {
         }
     }
 
-    pub(super) fn continue_removal(&mut self, now: Now) -> anyhow::Result<()> {
+    pub(super) fn continue_removal(&mut self, now: Now) -> Result<(), CoreError> {
         if !self.projector.has_removal_work() || now.mono < self.backlog.erasure.next_step {
             return Ok(());
         }
@@ -185,7 +176,7 @@ impl NodeCore {
     ///
     /// It waits until the erasure is due, unless this node signed it. A statement of its own would outlive a revocation
     /// of the erasure's signer.
-    pub(super) fn erase_own_contributions(&mut self, now: Now) -> anyhow::Result<()> {
+    pub(super) fn erase_own_contributions(&mut self, now: Now) -> Result<(), CoreError> {
         if self.replica.removals().is_empty()
             || self.projector.is_erasing()
             || now.mono < self.backlog.erasure.next_check
@@ -279,9 +270,9 @@ impl NodeCore {
         snapshot: &Snapshot,
         record: RecordId,
         is_due: bool,
-    ) -> anyhow::Result<Vec<(ChangeRef, RecordId)>> {
+    ) -> Result<Vec<(ChangeRef, RecordId)>, CoreError> {
         let views = self.views();
-        let is_gone = |record| -> anyhow::Result<bool> {
+        let is_gone = |record| -> Result<bool, CoreError> {
             // Any member can make its own statement due, which must not end the grace period of the owner's.
             Ok(!(has_position(snapshot, record)? || (is_due && is_in_grace_period(snapshot, record)?)))
         };

@@ -11,9 +11,9 @@ use vatra_projection::projector::ProjectedChunk;
 use vatra_replica::{Input, Now, publication_bytes};
 use vatra_store::Commit;
 
-use super::NodeCore;
 use super::erasure::STEP_INTERVAL_MS;
 use super::local::LocalError;
+use super::{CoreError, NodeCore};
 
 /// Number of rows that one step examines.
 const STEP_ROWS: usize = 32;
@@ -69,7 +69,7 @@ impl NodeCore {
     }
 
     /// Examines the next rows of the follow-up index, if a scan is due.
-    pub(super) fn continue_follow_ups(&mut self, now: Now) -> anyhow::Result<()> {
+    pub(super) fn continue_follow_ups(&mut self, now: Now) -> Result<(), CoreError> {
         if self.backlog.follow_ups.deadline().is_none_or(|due| due > now.mono) {
             return Ok(());
         }

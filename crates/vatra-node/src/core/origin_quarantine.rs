@@ -15,8 +15,8 @@ use vatra_site::{QuarantineRule, QuarantinedOrigin};
 use vatra_store::{ReadError, Snapshot, StreamRow};
 use vatra_stream::EventType;
 
-use super::NodeCore;
 use super::reemit::ReemitBatch;
+use super::{CoreError, NodeCore};
 
 /// Prefix of the index rows that store the applied rules. The rule's origin and generation follow.
 const PREFIX: &[u8] = b"withheld/";
@@ -164,7 +164,7 @@ impl NodeCore {
     pub(crate) fn restore_quarantined(
         &mut self,
         rules: BTreeMap<QuarantinedOrigin, QuarantineRule>,
-    ) -> anyhow::Result<()> {
+    ) -> Result<(), CoreError> {
         let rows = self.views().reader.snapshot()?.index_with_prefix(PREFIX, None, STORED_RULES_MAX)?.rows;
         let stored = rows.iter().map(|(_, row)| codec::decode_serde::<AppliedRule>(row, "a quarantine rule"));
         let (active, releases): (Vec<_>, Vec<_>) =
@@ -211,7 +211,7 @@ impl NodeCore {
     }
 
     /// Saves the rules if they have changed, or re-emits the next events of a released origin.
-    pub(super) fn continue_release(&mut self, now: Now) -> anyhow::Result<()> {
+    pub(super) fn continue_release(&mut self, now: Now) -> Result<(), CoreError> {
         let (state, mut batch) = (&self.backlog.origin_quarantine, ReemitBatch::default());
         if state.is_unsaved {
             let row = |applied: &AppliedRule| (applied.key(), Some(codec::encode_serde(applied)));

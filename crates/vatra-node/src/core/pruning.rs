@@ -20,8 +20,8 @@ use vatra_projection::views::{DecodedEntry, Views, has_position};
 use vatra_replica::{IncarnationReason, Now};
 use vatra_store::Snapshot;
 
-use super::NodeCore;
 use super::erasure::STEP_INTERVAL_MS;
+use super::{CoreError, NodeCore};
 
 /// Minimum and maximum interval between scans, in milliseconds. Within these bounds, the interval is one eighth of the
 /// retention period.
@@ -98,7 +98,7 @@ impl NodeCore {
         self.backlog.pruning.retention.as_ref().map(|_| self.backlog.pruning.due)
     }
 
-    pub(super) fn continue_pruning(&mut self, now: Now) -> anyhow::Result<()> {
+    pub(super) fn continue_pruning(&mut self, now: Now) -> Result<(), CoreError> {
         let retention = &self.replica.trust().charter().current().retention;
         let interval = retention
             .as_ref()
@@ -264,7 +264,7 @@ impl PruneScan {
     ///
     /// A change was made before it arrived here, so an author whose clock is ahead cannot postpone pruning. A recent
     /// arrival postpones it, so that a stolen key can be revoked before this node acts on a backdated ending.
-    fn is_settled(&self, snapshot: &Snapshot, alert: &AlertView) -> anyhow::Result<bool> {
+    fn is_settled(&self, snapshot: &Snapshot, alert: &AlertView) -> Result<bool, CoreError> {
         let responded = alert.responses.values().map(|response| response.modified_at);
         let authored = responded.fold(alert.modified_at.to_ms(), WallMs::max);
         let latest = snapshot.id(alert.id)?.map(|id| snapshot.stream_row(id.latest)).transpose()?.flatten();
@@ -312,7 +312,7 @@ impl PruneScan {
         snapshot: &Snapshot,
         entry: &Arc<DecodedEntry>,
         index: u16,
-    ) -> anyhow::Result<Vec<(Arc<DecodedEntry>, u16)>> {
+    ) -> Result<Vec<(Arc<DecodedEntry>, u16)>, CoreError> {
         let (views, header, mut group) = (&self.views, &entry.entry.header, vec![(entry.clone(), index)]);
         if self.pruned.has_change(header.log, header.seq, index) {
             // The change is already pruned, but its header may have been kept because it was the last in the log.
@@ -350,7 +350,7 @@ impl PruneScan {
         // A sealed record may only appear to be gone if this node lacks one of its member's keys.
         let can_decrypt = !entry.is_sealed() || self.has_all_keys;
         let sees_all = can_decrypt && self.behind.is_empty();
-        let is_gone = |record| -> anyhow::Result<bool> {
+        let is_gone = |record| -> Result<bool, CoreError> {
             Ok(sees_all && !has_position(snapshot, record)? && !is_in_grace_period(snapshot, record)?)
         };
         let record = match entry.change(index)? {

@@ -3,14 +3,13 @@
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use anyhow::anyhow;
 use vatra_model::{Position, RecordId};
 use vatra_projection::{expiry, reemit};
 use vatra_replica::Now;
 use vatra_store::{Commit, IdRow, Snapshot, StreamRow};
 use vatra_stream::StoredEvent;
 
-use super::{NodeCore, Output, ReaderUpdate};
+use super::{CoreError, NodeCore, Output, ReaderUpdate, error_chain};
 
 /// Maximum number of events that one commit re-emits.
 const EVENTS_MAX: usize = 16;
@@ -36,7 +35,7 @@ impl NodeCore {
     /// Re-emits the next batch of pending events.
     ///
     /// An event that is still unreadable stays pending until another entry is repaired.
-    pub(super) fn reemit_events(&mut self, now: Now) -> anyhow::Result<()> {
+    pub(super) fn reemit_events(&mut self, now: Now) -> Result<(), CoreError> {
         let Some(after) = self.backlog.reemit_cursor else { return Ok(()) };
         let snapshot = self.projector.views.reader.snapshot()?;
         let (due, mut has_more) = reemit::due(&snapshot, after, EVENTS_MAX)?;
@@ -68,11 +67,11 @@ impl NodeCore {
         batch: &mut ReemitBatch,
     ) -> bool {
         let next = Position(self.disk.next_position().0 + batch.commit.stream.len() as u64);
-        let read = || -> anyhow::Result<Option<(StreamRow, StoredEvent, IdRow)>> {
-            let row = snapshot.stream_row(position)?.ok_or_else(|| anyhow!("event not found in the store"))?;
+        let read = || -> Result<Option<(StreamRow, StoredEvent, IdRow)>, CoreError> {
+            let row = snapshot.stream_row(position)?.ok_or(CoreError::Inconsistent("event not found in the store"))?;
             let known = batch.ids.get(&row.record).copied();
             let id = known.map_or_else(|| snapshot.id(row.record), |id| Ok(Some(id)))?;
-            let id = id.ok_or_else(|| anyhow!("the event's record is missing from the ID index"))?;
+            let id = id.ok_or(CoreError::Inconsistent("the event's record is missing from the ID index"))?;
             let row = StreamRow {
                 position: next,
                 received: now.wall,
@@ -90,7 +89,7 @@ impl NodeCore {
         // Contain a panic to this one event, so that the others are still re-emitted.
         let result = catch_unwind(AssertUnwindSafe(read)).unwrap_or_else(|_| {
             self.metrics.projector.panics.inc();
-            Err(anyhow!("reading the event panicked"))
+            Err(CoreError::Inconsistent("reading the event panicked"))
         });
         match result {
             Ok(Some((row, event, id))) => {
@@ -107,7 +106,7 @@ impl NodeCore {
             Err(error) => {
                 tracing::debug!(
                     position = position.0,
-                    error = format!("{error:#}"),
+                    error = error_chain(&error),
                     "failed to read event for re-emission"
                 );
                 return false;
@@ -116,7 +115,7 @@ impl NodeCore {
         true
     }
 
-    pub(super) fn commit_reemit_batch(&mut self, mut batch: ReemitBatch) -> anyhow::Result<()> {
+    pub(super) fn commit_reemit_batch(&mut self, mut batch: ReemitBatch) -> Result<(), CoreError> {
         if batch.commit.index.is_empty() {
             return Ok(());
         }

@@ -5,9 +5,11 @@
 use vatra_model::pack::Packer;
 use vatra_model::wire::{FRAME_ENTRIES_BYTES, Want, WantClasses};
 use vatra_model::{Class, Entry, EntryHash, EntryHeader, LogId, Seq};
+use vatra_projection::ProjectionError;
 use vatra_projection::entry_codec::{unpack_entry, unpack_header};
 use vatra_projection::strays::stray_bytes;
-use vatra_store::{PAGE_ROWS_MAX, PageLimits, Reader};
+use vatra_store::{PAGE_ROWS_MAX, PageLimits, ReadError, Reader};
+use vatra_transport::SendError;
 
 use super::Request;
 
@@ -59,8 +61,8 @@ pub fn serve(
     reader: &Reader,
     packer: &mut Packer,
     request: Request,
-    send: impl FnMut(&mut Packer, ResponseFrame) -> anyhow::Result<bool>,
-) -> anyhow::Result<Option<Request>> {
+    send: impl FnMut(&mut Packer, ResponseFrame) -> Result<bool, SendError>,
+) -> Result<Option<Request>, ServeError> {
     let mut response = Response { reader, packer, send };
     Ok(match request {
         Request::Range(want) => response.range(want)?.map(Request::Range),
@@ -76,6 +78,20 @@ pub fn estimated_size(header: &EntryHeader) -> usize {
     header.changes_len as usize + 200
 }
 
+/// The reason why a response was abandoned.
+#[derive(Debug, thiserror::Error)]
+pub enum ServeError {
+    /// The store cannot be read.
+    #[error(transparent)]
+    Read(#[from] ReadError),
+    /// A stored entry cannot be decoded.
+    #[error(transparent)]
+    Decode(#[from] ProjectionError),
+    /// The link to the peer failed.
+    #[error(transparent)]
+    Send(#[from] SendError),
+}
+
 /// A response in progress.
 struct Response<'a, F> {
     reader: &'a Reader,
@@ -83,9 +99,9 @@ struct Response<'a, F> {
     send: F,
 }
 
-impl<F: FnMut(&mut Packer, ResponseFrame) -> anyhow::Result<bool>> Response<'_, F> {
-    fn send(&mut self, frame: ResponseFrame) -> anyhow::Result<bool> {
-        (self.send)(self.packer, frame)
+impl<F: FnMut(&mut Packer, ResponseFrame) -> Result<bool, SendError>> Response<'_, F> {
+    fn send(&mut self, frame: ResponseFrame) -> Result<bool, ServeError> {
+        Ok((self.send)(self.packer, frame)?)
     }
 
     /// Sends the requested strays, followed by `Done`.
@@ -96,7 +112,7 @@ impl<F: FnMut(&mut Packer, ResponseFrame) -> anyhow::Result<bool>> Response<'_, 
         request: u32,
         log: LogId,
         mut items: Vec<(u64, EntryHash)>,
-    ) -> anyhow::Result<Option<Vec<(u64, EntryHash)>>> {
+    ) -> Result<Option<Vec<(u64, EntryHash)>>, ServeError> {
         while !items.is_empty() {
             let mut frame = PendingFrame::default();
             let mut taken = 0;
@@ -119,7 +135,7 @@ impl<F: FnMut(&mut Packer, ResponseFrame) -> anyhow::Result<bool>> Response<'_, 
     }
 
     /// Sends the requested range within its byte budget, followed by `Done`. Returns the unsent part, if any.
-    fn range(&mut self, want: Want) -> anyhow::Result<Option<Want>> {
+    fn range(&mut self, want: Want) -> Result<Option<Want>, ServeError> {
         let mut frame = PendingFrame::default();
         let mut remaining = want;
         let mut scanned = 0;
@@ -168,7 +184,7 @@ impl<F: FnMut(&mut Packer, ResponseFrame) -> anyhow::Result<bool>> Response<'_, 
     }
 
     /// Sends and empties `frame`, and advances `remaining` past it. Returns `false` if the frame is declined.
-    fn flush(&mut self, remaining: &mut Want, frame: &mut PendingFrame) -> anyhow::Result<bool> {
+    fn flush(&mut self, remaining: &mut Want, frame: &mut PendingFrame) -> Result<bool, ServeError> {
         let PendingFrame { entries, bytes } = std::mem::take(frame);
         let Some(last) = entries.last().map(|entry| entry.header.seq.0) else { return Ok(true) };
         let is_sent = self.send(ResponseFrame::Entries { request: remaining.request, entries })?;

@@ -79,7 +79,9 @@ pub(crate) fn write_snapshot(config: &NodeConfig, reader: &Reader) -> anyhow::Re
     remove_dir(&staged).and_then(|()| remove_dir(&target))?;
     // Require twice the store's size, because the backup may be written to the same disk.
     repair::check_staging_space(&config.store.path, 2 * reader.disk_bytes())?;
-    let filled = boot::open_at(config, &staged).and_then(|new| Ok(new.fill_from(&reader.snapshot()?)?));
+    let filled = boot::open_at(config, &staged)
+        .map_err(anyhow::Error::new)
+        .and_then(|new| Ok(new.fill_from(&reader.snapshot()?)?));
     filled.and_then(|()| Ok(fs::rename(&staged, &target)?)).and(remove_dir(&staged))
 }
 
@@ -152,7 +154,7 @@ fn back_up_from(config: &NodeConfig, store: &Path, to: &Path, now: WallMs) -> an
 
 /// Verifies that a copied store can be opened as it would be on restore, closes it, and returns its checksums.
 fn verify_copy(config: &NodeConfig, copy: &Path) -> anyhow::Result<Vec<FileChecksum>> {
-    let opened = boot::open_at(config, copy).and_then(|store| {
+    let opened = boot::open_at(config, copy).map_err(anyhow::Error::new).and_then(|store| {
         let reader = store.reader();
         check_store_owner(config, &reader)?;
         restore_logs(&reader)?;

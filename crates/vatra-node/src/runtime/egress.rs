@@ -9,6 +9,7 @@ use vatra_projection::origins::Origins;
 use vatra_store::Reader;
 use vatra_transport::{Lane, Mesh, SendError};
 
+use crate::core::error_chain;
 use crate::core::serve::{ResponseFrame, estimated_size, serve};
 use crate::health::metrics::Metrics;
 use crate::runtime::ingest::SharedTrust;
@@ -39,7 +40,7 @@ impl Egress {
                 Ok(Some(rest)) => serve_queue.requeue(peer, rest),
                 Err(error) => {
                     let name = current_name_of(&self.trust, &peer);
-                    tracing::debug!(peer = %name, error = format!("{error:#}"), "abandoned catch-up response");
+                    tracing::debug!(peer = %name, error = error_chain(&error), "abandoned catch-up response");
                     serve_queue.done(peer);
                 }
             }
@@ -47,7 +48,7 @@ impl Egress {
     }
 
     /// Queues one frame of a response. Returns `false` if the peer's queue is full.
-    fn send(&self, packer: &mut Packer, peer: NodeKey, lane: Lane, frame: ResponseFrame) -> anyhow::Result<bool> {
+    fn send(&self, packer: &mut Packer, peer: NodeKey, lane: Lane, frame: ResponseFrame) -> Result<bool, SendError> {
         let result = match frame {
             ResponseFrame::Entries { request, entries } => {
                 let entries: Vec<&Entry> = entries.iter().collect();
@@ -62,7 +63,7 @@ impl Egress {
         match result {
             Ok(()) => Ok(true),
             Err(SendError::QueueFull { .. }) => Ok(false),
-            Err(error) => Err(error.into()),
+            Err(error) => Err(error),
         }
     }
 }

@@ -79,7 +79,7 @@ pub fn repair(config: &NodeConfig, now: WallMs, progress: impl FnMut(u64, u64)) 
     let staged = sibling_path(store_path, STAGED);
     remove_dir(&staged)?;
     check_staging_space(store_path, old.reader().disk_bytes())?;
-    let rebuilt = boot::open_at(config, &staged).and_then(|mut new| {
+    let rebuilt = boot::open_at(config, &staged).map_err(anyhow::Error::new).and_then(|mut new| {
         let crash_marker = Box::new(CrashMarkerFile::open(&boot::crash_marker_path(config)));
         let owner = StoreOwner {
             certificate: &config.certificate,
