@@ -8,13 +8,13 @@
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
-use std::sync::{Arc, Condvar, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
+use parking_lot::{Condvar, Mutex};
 use tappers::{Interface, Tun};
 
-use super::lock;
 use super::system::{command, execute};
 use crate::scenario::format::line::{Block, LineChange, Rate};
 use crate::scenario::format::quantity::Share;
@@ -181,14 +181,14 @@ impl Wan {
 
     /// Cuts or heals all paths.
     pub fn cut_all(&self, is_cut: bool) {
-        lock(&self.0.state).paths.values_mut().for_each(|line| line.is_cut = is_cut);
+        self.0.state.lock().paths.values_mut().for_each(|line| line.is_cut = is_cut);
     }
 
     /// Returns the impairment counters summed over all paths, keyed by their scenario counter names.
     #[must_use]
     pub fn counts(&self) -> BTreeMap<&'static str, u64> {
         let mut sums = BTreeMap::new();
-        for (name, count) in lock(&self.0.state).paths.values().flat_map(|line| &line.counts) {
+        for (name, count) in self.0.state.lock().paths.values().flat_map(|line| &line.counts) {
             *sums.entry(*name).or_default() += count;
         }
         sums
@@ -197,28 +197,28 @@ impl Wan {
 
 impl Network for Wan {
     fn directions(&self) -> Vec<Direction> {
-        lock(&self.0.state).paths.keys().copied().collect()
+        self.0.state.lock().paths.keys().copied().collect()
     }
 
     fn set_cut(&mut self, direction: Direction, is_cut: bool) {
-        lock(&self.0.state).paths.entry(direction).and_modify(|line| line.is_cut = is_cut);
+        self.0.state.lock().paths.entry(direction).and_modify(|line| line.is_cut = is_cut);
     }
 
     fn set_conditions(&mut self, direction: Direction, shape: LineChange) {
-        lock(&self.0.state).paths.entry(direction).and_modify(|line| line.shape = shape);
+        self.0.state.lock().paths.entry(direction).and_modify(|line| line.shape = shape);
     }
 }
 
 impl Drop for Wan {
     fn drop(&mut self) {
-        lock(&self.0.state).paths.clear();
+        self.0.state.lock().paths.clear();
     }
 }
 
 /// Calls `work` repeatedly on a new thread until the emulator is dropped.
 fn repeat(shared: Weak<Shared>, mut work: impl FnMut(&Shared) + Send + 'static) {
     std::thread::spawn(move || {
-        while let Some(shared) = shared.upgrade().filter(|shared| !lock(&shared.state).paths.is_empty()) {
+        while let Some(shared) = shared.upgrade().filter(|shared| !shared.state.lock().paths.is_empty()) {
             work(&shared);
         }
     });
@@ -253,7 +253,7 @@ impl Shared {
 
     fn receive(&self, socket: usize, buffer: &mut [u8]) {
         let Some(((from, to), protocol, length, headers)) = self.read(socket, buffer) else { return };
-        let State { paths: lines, in_flight: flying, sent } = &mut *lock(&self.state);
+        let State { paths: lines, in_flight: flying, sent } = &mut *self.state.lock();
         let Some(line) = lines.get_mut(&(from, to)) else { return };
         if line.count("dropped_by_queue", flying.len() >= IN_FLIGHT_MAX) {
             return;
@@ -268,12 +268,11 @@ impl Shared {
     }
 
     fn deliver(&self) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let next = state.in_flight.first_key_value().map(|((arrival, _), _)| arrival.saturating_sub(self.now()));
         if next != Some(0) {
-            let waited =
-                self.earlier_arrival.wait_timeout(state, next.map_or(SHUTDOWN_POLL_INTERVAL, Duration::from_micros));
-            return drop(waited.unwrap_or_else(PoisonError::into_inner));
+            self.earlier_arrival.wait_for(&mut state, next.map_or(SHUTDOWN_POLL_INTERVAL, Duration::from_micros));
+            return;
         }
         let Some((_, ((from, to), bytes))) = state.in_flight.pop_first() else { return };
         drop(state);

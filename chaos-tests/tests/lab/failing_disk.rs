@@ -3,12 +3,12 @@
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use chaos_tests::corpus::Corpus;
 use chaos_tests::lab::{Lab, LabConfig, Start};
+use parking_lot::{Mutex, MutexGuard};
 use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
 use serde_json::Value;
 
@@ -17,7 +17,7 @@ const SECONDS_MAX: u64 = 20;
 /// Serialises the tests in this file, because child processes inherit the resource limits of their parent.
 fn serialise_tests() -> MutexGuard<'static, ()> {
     static LOCK: Mutex<()> = Mutex::new(());
-    LOCK.lock().unwrap_or_else(PoisonError::into_inner)
+    LOCK.lock()
 }
 
 /// Allows or forbids all file writes of a process through `RLIMIT_FSIZE`. `None` selects the current process.

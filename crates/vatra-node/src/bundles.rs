@@ -8,7 +8,7 @@ mod import;
 mod spool;
 
 use std::path::PathBuf;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use tokio::sync::{Semaphore, watch};
 use vatra_api_types::{ServiceError, ServiceErrorKind};
@@ -70,7 +70,7 @@ impl Bundles {
     }
 
     fn trust(&self) -> Arc<Trust> {
-        self.shared.trust.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.shared.trust.read().clone()
     }
 
     /// Queries the core for the local frontier and, if `member` is given, the log heights that this member is known to

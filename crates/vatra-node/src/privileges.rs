@@ -13,9 +13,10 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::OnceLock;
 
 use anyhow::Context;
+use parking_lot::{Mutex, MutexGuard};
 use rustix::fs::{Mode, OFlags};
 use rustix::io::{FdFlags, fcntl_setfd};
 use rustix::process::{self, DumpableBehavior, Resource, Rlimit, Uid};
@@ -161,7 +162,7 @@ pub fn without_aliases(text: &str) -> String {
 }
 
 fn aliases() -> MutexGuard<'static, Vec<Alias>> {
-    ALIASES.lock().unwrap_or_else(PoisonError::into_inner)
+    ALIASES.lock()
 }
 
 fn can_switch() -> bool {

@@ -7,11 +7,12 @@ mod repair;
 mod supervisor;
 
 use std::process::ExitCode;
-use std::sync::{Arc, Mutex, RwLock};
+use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
+use parking_lot::{Mutex, RwLock};
 use prometheus_client::registry::Registry;
 use sd_notify::NotifyState;
 use tokio::runtime::{Handle, Runtime};
@@ -306,10 +307,7 @@ impl Node {
             has_unchecked_sinks: false.into(),
             serials,
         });
-        shared.withhold_quarantined(
-            &mut shared.listing.write().unwrap_or_else(std::sync::PoisonError::into_inner),
-            vatra_model::Position(0),
-        );
+        shared.withhold_quarantined(&mut shared.listing.write(), vatra_model::Position(0));
         let address_book = AddressBook::load(reader)?;
         mesh.restore_names(address_book.names().clone());
         let policy = PeerPolicy::new(config.mesh.peers, &config.peers);

@@ -9,8 +9,8 @@ mod serials;
 pub(crate) mod sink_trust;
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use vatra_site::Command;
@@ -48,7 +48,7 @@ pub(crate) async fn erase_claims(node: Arc<DriverHandle>) {
             BTreeSet::from_iter(state.claims.iter().filter(|(_, claim)| !claim.by.is_empty()).map(|(alert, _)| *alert))
         });
         {
-            let listing = node.listing.read().unwrap_or_else(PoisonError::into_inner);
+            let listing = node.listing.read();
             alerts.retain(|alert| listing.get(*alert).is_none());
         }
         if alerts.is_empty() {

@@ -3,8 +3,9 @@
 //! The log and fork maps are copy-on-write: an update replaces the whole map.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
+use parking_lot::RwLock;
 use vatra_model::certificate::SignedCertificate;
 use vatra_model::charter::{Charter, LogEnd, Writer};
 use vatra_model::erasure::{ChangeRef, DeletionProgress, ErasureLedger};
@@ -69,21 +70,21 @@ impl Origins {
 
     /// Returns the erased and pruned changes as of the last commit.
     pub fn erasure_ledger(&self) -> ErasureLedger {
-        self.erasure_ledger.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.erasure_ledger.read().clone()
     }
 
     pub(crate) fn replace_erasure_ledger(&self, ledger: ErasureLedger) -> ErasureLedger {
-        std::mem::replace(&mut self.erasure_ledger.write().unwrap_or_else(PoisonError::into_inner), ledger)
+        std::mem::replace(&mut self.erasure_ledger.write(), ledger)
     }
 
     /// Returns the progress of deletions and restorations as of the last commit.
     pub fn deletion_progress(&self) -> Arc<DeletionProgress> {
-        self.deletion_progress.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.deletion_progress.read().clone()
     }
 
     /// Replaces the progress of deletions and restorations. Call this once its row is durable.
     pub fn set_deletion_progress(&self, progress: DeletionProgress) {
-        *self.deletion_progress.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(progress);
+        *self.deletion_progress.write() = Arc::new(progress);
     }
 
     /// Masks the record ID of a sealed change for use in a statement. Applying the mask again unmasks the ID.
@@ -122,7 +123,7 @@ impl Origins {
         if !added.is_empty() {
             let mut all = (*known).clone();
             all.extend(added);
-            *self.logs.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(all);
+            *self.logs.write() = Arc::new(all);
         }
     }
 
@@ -137,35 +138,35 @@ impl Origins {
             let fork_seq = all.entry(fork.log).or_insert(fork.seq);
             *fork_seq = (*fork_seq).min(fork.seq);
         }
-        *self.forks.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(all);
+        *self.forks.write() = Arc::new(all);
     }
 
     /// Returns the sequence number at which each forked log forks.
     pub fn forks(&self) -> Arc<BTreeMap<LogId, u64>> {
-        self.forks.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.forks.read().clone()
     }
 
     /// Applies the cuts of `charter`.
     pub fn apply_charter(&self, charter: &Charter) {
         if charter.has_revocations() || self.has_revocations() {
-            *self.revoking_charter.write().unwrap_or_else(PoisonError::into_inner) = Some(Arc::new(charter.clone()));
+            *self.revoking_charter.write() = Some(Arc::new(charter.clone()));
         }
     }
 
     /// Returns the charter if it has ever removed or demoted `member`, and so may affect the views of its records.
     pub(crate) fn charter_if_left(&self, member: MemberCode) -> Option<Arc<Charter>> {
-        let charter = self.revoking_charter.read().unwrap_or_else(PoisonError::into_inner);
+        let charter = self.revoking_charter.read();
         charter.as_ref().filter(|charter| charter.has_ever_left(member)).cloned()
     }
 
     /// Returns whether the charter contains any cut, and so may end a log.
     pub fn has_revocations(&self) -> bool {
-        self.revoking_charter.read().unwrap_or_else(PoisonError::into_inner).is_some()
+        self.revoking_charter.read().is_some()
     }
 
     /// Returns the point at which a cut ends `log`, or `None` if no cut applies to it.
     pub fn end_of(&self, log: &LogId) -> Option<LogEnd> {
-        let charter = self.revoking_charter.read().unwrap_or_else(PoisonError::into_inner).clone()?;
+        let charter = self.revoking_charter.read().clone()?;
         charter.log_end(self.get(log)?.writer(), log)
     }
 
@@ -188,6 +189,6 @@ impl Origins {
     }
 
     pub(crate) fn all(&self) -> Arc<BTreeMap<LogId, Arc<OriginInfo>>> {
-        self.logs.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.logs.read().clone()
     }
 }

@@ -5,8 +5,8 @@
 //! converge again once no affected version is running.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::{Mutex, MutexGuard};
 use vatra_model::{LogId, MemberCode, NodeKey, Seq, WallMs, codec};
 use vatra_record::{QuarantineReason, RejectReason};
 use vatra_store::{ReadError, Snapshot};
@@ -208,7 +208,7 @@ impl Quarantine {
     }
 
     fn lock(&self) -> MutexGuard<'_, QuarantineState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -9,9 +9,10 @@ pub mod tombstones;
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use vatra_model::draft::StoredPart;
 use vatra_model::erasure::{ChangeRef, Statement};
 use vatra_model::fork::stray_log;
@@ -277,9 +278,9 @@ impl Views {
             return Ok(cached);
         }
         let bytes = snapshot.entry(log, seq)?.with_context(|| format!("entry {seq} of log {log} is missing"))?;
-        let mut packer = lock(&self.packers).pop().unwrap_or_default();
+        let mut packer = self.packers.lock().pop().unwrap_or_default();
         let entry = unpack_entry(&mut packer, &bytes);
-        let mut packers = lock(&self.packers);
+        let mut packers = self.packers.lock();
         if packers.len() < PACKER_POOL_CAPACITY {
             packers.push(packer);
         }
@@ -288,7 +289,7 @@ impl Views {
         let log_id = entry.header.log;
         let origin = self.origins.get(&log_id).with_context(|| format!("log {log_id} has no descriptor"))?;
         let decoded = Arc::new(DecodedEntry { hash: entry.header.hash(), entry, stored: log, origin });
-        let mut entries = lock(&self.entries);
+        let mut entries = self.entries.lock();
         entries.push_front(decoded.clone());
         entries.truncate(ENTRY_CACHE_CAPACITY);
         Ok(decoded)
@@ -296,7 +297,7 @@ impl Views {
 
     /// Clears the entry cache. Required after changes have been dropped from stored entries.
     pub(crate) fn clear_entry_cache(&self) {
-        lock(&self.entries).clear();
+        self.entries.lock().clear();
     }
 
     /// Returns whether the change at `location` is pruned.
@@ -359,7 +360,7 @@ impl Views {
     }
 
     fn cached_entry(&self, log: LogId, seq: Seq) -> Option<Arc<DecodedEntry>> {
-        let entries = lock(&self.entries);
+        let entries = self.entries.lock();
         entries.iter().find(|cached| cached.stored == log && cached.entry.header.seq == seq).cloned()
     }
 
@@ -578,8 +579,4 @@ impl DecodedEntry {
             view,
         })
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -6,9 +6,10 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -84,7 +85,7 @@ pub(crate) struct Election {
 
 impl Election {
     fn polls(&self) -> MutexGuard<'_, Polls> {
-        self.polls.lock().unwrap_or_else(PoisonError::into_inner)
+        self.polls.lock()
     }
 
     pub(crate) fn set_last_leader_term(&self, term: u64) {

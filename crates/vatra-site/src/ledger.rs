@@ -3,10 +3,11 @@
 //! The node reads the site's state from its ledger, so its view never moves backwards, whatever happens to the Raft
 //! group or to the store. Where the ledger is ahead of the group, the supervisor proposes the difference.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
+use parking_lot::RwLock;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use vatra_model::{WallMs, codec};
@@ -54,7 +55,7 @@ pub(crate) struct Ledger {
 
 impl Ledger {
     pub(crate) fn read<T>(&self, read: impl FnOnce(&SiteState) -> T) -> T {
-        read(&self.state.read().unwrap_or_else(PoisonError::into_inner))
+        read(&self.state.read())
     }
 
     /// Returns a counter that increases with every change except the progress of a subscription.
@@ -63,7 +64,7 @@ impl Ledger {
     }
 
     pub(crate) fn merge(&self, other: &SiteState) -> Changes {
-        let changes = self.state.write().unwrap_or_else(PoisonError::into_inner).merge(other);
+        let changes = self.state.write().merge(other);
         self.has_progress.fetch_or(changes.progress, Ordering::Relaxed);
         if changes.counters || changes.claims || changes.definitions || changes.quarantine {
             self.changed.send_modify(|count| *count += 1);

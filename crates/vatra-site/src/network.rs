@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use openraft::error::{InstallSnapshotError, RPCError, RaftError, RemoteError, Unreachable};
@@ -13,6 +13,7 @@ use openraft::raft::{
     VoteResponse,
 };
 use openraft::{RaftNetwork, RaftNetworkFactory};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 use vatra_model::{NodeKey, codec};
 
@@ -47,7 +48,7 @@ impl RpcClient {
     }
 
     fn waiting(&self) -> MutexGuard<'_, BTreeMap<u64, (NodeKey, oneshot::Sender<Response>)>> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+        self.waiting.lock()
     }
 
     /// Sends a request and waits for the response. Returns `None` if there is no link or the request times out.

@@ -1,10 +1,11 @@
 //! The [`Site`] handle, and the [`Host`] interface that the node implements for it.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::Raft;
+use parking_lot::Mutex;
 use thiserror::Error;
 use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::task::JoinSet;
@@ -147,11 +148,11 @@ pub(crate) struct Shared {
 
 impl Shared {
     pub(crate) fn member(&self) -> Option<Member> {
-        self.member.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.member.lock().clone()
     }
 
     pub(crate) fn set_member(&self, member: Option<Member>) {
-        *self.member.lock().unwrap_or_else(PoisonError::into_inner) = member;
+        *self.member.lock() = member;
     }
 
     /// Returns the members of the group, each with whether it is a voter.
@@ -413,7 +414,7 @@ impl Site {
     pub async fn stop(&self) {
         self.shared.ledger.save_progress();
         let _ = timeout(SAVE_TIMEOUT, self.shared.ledger.flushed()).await;
-        let mut tasks = std::mem::take(&mut *self.tasks.lock().unwrap_or_else(PoisonError::into_inner));
+        let mut tasks = std::mem::take(&mut *self.tasks.lock());
         tasks.shutdown().await;
         if let Some(member) = self.shared.member() {
             self.shared.set_member(None);

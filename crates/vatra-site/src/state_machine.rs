@@ -1,13 +1,14 @@
 //! The openraft state machine and its snapshots.
 
 use std::io::Cursor;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use openraft::storage::RaftStateMachine;
 use openraft::{
     EntryPayload, ErrorSubject, ErrorVerb, OptionalSend, RaftSnapshotBuilder, StorageError, StoredMembership,
 };
+use parking_lot::{Mutex, RwLock};
 use serde::{Deserialize, Serialize};
 use vatra_model::codec;
 
@@ -45,17 +46,17 @@ impl AppliedState {
     }
 
     pub(crate) fn read<T>(&self, read: impl FnOnce(&SiteState) -> T) -> T {
-        read(&self.state.read().unwrap_or_else(PoisonError::into_inner))
+        read(&self.state.read())
     }
 
     pub(crate) fn replace(&self, state: SiteState) {
         self.ledger.merge(&state);
-        *self.state.write().unwrap_or_else(PoisonError::into_inner) = state;
+        *self.state.write() = state;
     }
 
     fn apply(&self, command: Command) -> Outcome {
         let scope = command.scope();
-        let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.write();
         let mut before = state.fragment(&scope);
         let outcome = state.apply(command);
         let after = state.fragment(&scope);
@@ -112,7 +113,7 @@ async fn save(
     let row = (SNAPSHOT.to_vec(), Some(codec::encode_serde(&stored)));
     let written = write(host, vec![row]).await;
     written.map_err(|error| StorageError::from_io_error(ErrorSubject::Snapshot(None), ErrorVerb::Write, error))?;
-    *slot.lock().unwrap_or_else(PoisonError::into_inner) = Some(stored);
+    *slot.lock() = Some(stored);
     Ok(())
 }
 
@@ -182,6 +183,6 @@ impl RaftStateMachine<Types> for StateMachine {
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, StorageError<u64>> {
-        Ok(self.saved.lock().unwrap_or_else(PoisonError::into_inner).as_ref().map(StoredSnapshot::snapshot))
+        Ok(self.saved.lock().as_ref().map(StoredSnapshot::snapshot))
     }
 }

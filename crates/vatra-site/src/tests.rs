@@ -1,9 +1,10 @@
 //! Multi-node tests in one process: real Raft groups over simulated links, disks and time.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 use vatra_model::{Incarnation, NodeKey, RecordId, WallMs};
@@ -33,27 +34,23 @@ struct TestHost {
     me: NodeKey,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 fn key(number: u8) -> NodeKey {
     NodeKey([number; 32])
 }
 
 impl World {
     fn is_linked(&self, one: &NodeKey, other: &NodeKey) -> bool {
-        let cut_off = lock(&self.partitioned);
-        let runs = |node| lock(&self.sites).get(node).is_some_and(|site| site.strong_count() > 0);
+        let cut_off = self.partitioned.lock();
+        let runs = |node| self.sites.lock().get(node).is_some_and(|site| site.strong_count() > 0);
         !cut_off.contains(one) && !cut_off.contains(other) && runs(one) && runs(other)
     }
 
     /// Starts a node. A different `incarnation` simulates a replaced store.
     fn start(self: &Arc<World>, number: u8, incarnation: u64) -> Arc<Site> {
         let me = key(number);
-        lock(&self.known).insert(me);
+        self.known.lock().insert(me);
         let host = Arc::new(TestHost { world: self.clone(), me });
-        let saved = match lock(&self.ledgers).get(&me) {
+        let saved = match self.ledgers.lock().get(&me) {
             Some(bytes) => SavedLedger::Current(bytes.clone()),
             None if incarnation == 1 => SavedLedger::NewMember,
             None => SavedLedger::Lost,
@@ -61,17 +58,17 @@ impl World {
         let history =
             StoreHistory { incarnation: Incarnation(incarnation), is_restored: incarnation > 1, ledger: saved };
         let site = Arc::new(Site::start(host, me, history));
-        lock(&self.sites).insert(me, Arc::downgrade(&site));
+        self.sites.lock().insert(me, Arc::downgrade(&site));
         site
     }
 
     fn lose_disk(&self, number: u8) {
-        lock(&self.disks).remove(&key(number));
-        lock(&self.ledgers).remove(&key(number));
+        self.disks.lock().remove(&key(number));
+        self.ledgers.lock().remove(&key(number));
     }
 
     fn back_up(&self, number: u8) -> Rows {
-        lock(&self.disks)[&key(number)].clone()
+        self.disks.lock()[&key(number)].clone()
     }
 
     /// Stops a node, replaces its store with `backup` and starts it again. Its ledger is lost if `is_new_disk`.
@@ -81,15 +78,15 @@ impl World {
         if is_new_disk {
             self.lose_disk(number);
         }
-        lock(&self.disks).insert(key(number), backup);
+        self.disks.lock().insert(key(number), backup);
         self.start(number, 2)
     }
 }
 
 impl Host for TestHost {
     fn siblings(&self) -> Vec<Sibling> {
-        let known = lock(&self.world.known).clone();
-        let revoked = lock(&self.world.revoked).clone();
+        let known = self.world.known.lock().clone();
+        let revoked = self.world.revoked.lock().clone();
         let others = known.into_iter().filter(|key| *key != self.me && !revoked.contains(key));
         others.map(|key| Sibling { key, is_linked: self.world.is_linked(&self.me, &key) }).collect()
     }
@@ -99,7 +96,7 @@ impl Host for TestHost {
     }
 
     fn is_revoked(&self, node: &NodeKey) -> bool {
-        lock(&self.world.revoked).contains(node)
+        self.world.revoked.lock().contains(node)
     }
 
     fn send(&self, node: NodeKey, bytes: Vec<u8>) -> bool {
@@ -109,7 +106,7 @@ impl Host for TestHost {
         let (world, me) = (self.world.clone(), self.me);
         tokio::spawn(async move {
             sleep(Duration::from_millis(1)).await;
-            let site = lock(&world.sites).get(&node).and_then(Weak::upgrade);
+            let site = world.sites.lock().get(&node).and_then(Weak::upgrade);
             if let Some(site) = site.filter(|_| world.is_linked(&me, &node)) {
                 site.receive(me, &bytes).expect("message is valid");
             }
@@ -118,11 +115,11 @@ impl Host for TestHost {
     }
 
     fn rows(&self) -> Result<Vec<Row>, String> {
-        Ok(lock(&self.world.disks).get(&self.me).cloned().unwrap_or_default().into_iter().collect())
+        Ok(self.world.disks.lock().get(&self.me).cloned().unwrap_or_default().into_iter().collect())
     }
 
     fn write(&self, rows: Vec<RowChange>, done: oneshot::Sender<Result<(), String>>) {
-        let mut disks = lock(&self.world.disks);
+        let mut disks = self.world.disks.lock();
         let disk = disks.entry(self.me).or_default();
         for (key, value) in rows {
             match value {
@@ -134,7 +131,7 @@ impl Host for TestHost {
     }
 
     fn save_ledger(&self, bytes: &[u8]) -> Result<(), String> {
-        lock(&self.world.ledgers).insert(self.me, bytes.to_vec());
+        self.world.ledgers.lock().insert(self.me, bytes.to_vec());
         Ok(())
     }
 
@@ -199,7 +196,7 @@ async fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
 
 /// Starts three nodes and waits until all of them are voters.
 async fn start_three(world: &Arc<World>) -> [Arc<Site>; 3] {
-    lock(&world.known).extend((1..=3).map(key));
+    world.known.lock().extend((1..=3).map(key));
     let sites = [1, 2, 3].map(|number| world.start(number, 1));
     wait_until("there are three voters", || sites.iter().all(|site| voters(site) == 3)).await;
     sites
@@ -247,9 +244,9 @@ async fn reconnected_follower_does_not_depose_leader() {
     let sites = start_three(&world).await;
     let leader = sites[0].status().leader.expect("group has a leader");
     let away = (1..=3).map(key).find(|key| *key != leader).expect("group has two followers");
-    lock(&world.partitioned).insert(away);
+    world.partitioned.lock().insert(away);
     sleep(Duration::from_secs(30)).await;
-    lock(&world.partitioned).clear();
+    world.partitioned.lock().clear();
     for _ in 0..100 {
         sleep(Duration::from_millis(50)).await;
         assert!(sites.iter().all(|site| site.status().leader == Some(leader)), "the leader was deposed");
@@ -290,7 +287,7 @@ async fn two_node_state_survives_revocation_of_only_voter() {
     one.stop().await;
     drop(one);
     assert_eq!(two.write(lease(1)).await, Err(NoMajority));
-    lock(&world.revoked).insert(key(1));
+    world.revoked.lock().insert(key(1));
     assert_eq!(commit(&two, &lease(1)).await.0, Outcome::Serials { first: 143 });
     assert!(two.read(|state| state.claims.len() == 1 && state.subscriptions.len() == 1));
 }
@@ -302,11 +299,11 @@ async fn separately_founded_groups_merge() {
     commit(&one, &claim(1, "olena")).await;
     let two = {
         // The second node starts without knowing any sibling.
-        lock(&world.known).clear();
+        world.known.lock().clear();
         world.start(2, 1)
     };
     commit(&two, &claim(2, "taras")).await;
-    lock(&world.known).insert(key(1));
+    world.known.lock().insert(key(1));
     wait_until("the groups have merged", || one.status().members.len() == 2 && two.status().members.len() == 2).await;
     wait_until("both nodes have both claims", || {
         [&one, &two].iter().all(|site| site.read(|state| state.claims.len() == 2))
@@ -331,7 +328,7 @@ async fn restoring_any_node_undoes_nothing() {
         [(1, 1, false), (2, 1, false), (2, 1, true), (2, 2, true), (3, 1, true), (3, 3, true)]
     {
         let world = Arc::<World>::default();
-        lock(&world.known).extend((1..=nodes).map(key));
+        world.known.lock().extend((1..=nodes).map(key));
         let mut sites: BTreeMap<u8, Arc<Site>> = (1..=nodes).map(|number| (number, world.start(number, 1))).collect();
         for name in ["changed", "kept", "removed"] {
             set_sink(&sites[&1], name, Some(name)).await;
@@ -372,8 +369,8 @@ async fn removed_secret_is_deleted_from_every_disk() {
     let world = Arc::<World>::default();
     let sites = start_three(&world).await;
     let copies = || {
-        let rows: Vec<Vec<u8>> = lock(&world.disks).values().flat_map(|rows| rows.values().cloned()).collect();
-        let files = rows.into_iter().chain(lock(&world.ledgers).clone().into_values());
+        let rows: Vec<Vec<u8>> = world.disks.lock().values().flat_map(|rows| rows.values().cloned()).collect();
+        let files = rows.into_iter().chain(world.ledgers.lock().clone().into_values());
         files.filter(|bytes| bytes.windows(6).any(|window| window == b"MARKER")).count()
     };
     for replacement in [Some("other"), None] {
@@ -396,9 +393,9 @@ async fn best_offer_delivers_whichever_node_leads() {
     let deliverers = || sites.each_ref().map(|site| site.deliverer("siem"));
     let (second, third) = (Deliverer::Sibling(key(2)), Deliverer::Sibling(key(3)));
     wait_until("the best node delivers", || deliverers() == [third, third, Deliverer::Me]).await;
-    lock(&world.partitioned).insert(key(3));
+    world.partitioned.lock().insert(key(3));
     wait_until("each partition delivers", || deliverers() == [second, Deliverer::Me, Deliverer::Me]).await;
-    lock(&world.partitioned).insert(key(2));
+    world.partitioned.lock().insert(key(2));
     wait_until("the first node finds no candidate", || deliverers()[0] == Deliverer::NoCandidate).await;
 }
 
@@ -425,7 +422,7 @@ async fn restored_node_delivers_nothing_until_it_reaches_its_site() {
     let world = Arc::<World>::default();
     let [one, two, three] = start_three(&world).await;
     let version = set_sink(&three, "siem", Some("secret")).await;
-    lock(&world.partitioned).insert(key(3));
+    world.partitioned.lock().insert(key(3));
     set_sink(&one, "siem", None).await;
     let three = world.restore(3, three, world.back_up(3), false).await;
     three.offer(BTreeMap::from([("siem".to_owned(), (version, 2))]));

@@ -4,8 +4,7 @@
 //! the commit path, and several seconds' worth of entries share a warm dictionary. Readers may see either form and must
 //! decode both.
 
-use std::sync::{Mutex, PoisonError};
-
+use parking_lot::Mutex;
 use vatra_model::pack::Packer;
 
 use crate::corruption::verify_checksum;
@@ -31,7 +30,7 @@ impl<E> CompressingEngine<E> {
 
     /// Returns a copy of `batch` with its entries compressed.
     fn compressed(&self, batch: &Batch) -> Batch {
-        let mut packer = self.packer.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut packer = self.packer.lock();
         let mut compressed = Batch::with_capacity(batch.len(), batch.byte_len());
         for OpRef { space, key, value } in batch.sorted() {
             // Verify the checksum first, so that a corrupt row is never given a valid one.

@@ -5,8 +5,9 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use thiserror::Error;
 use vatra_model::{Incarnation, Seq};
 use xxhash_rust::xxh3::xxh3_64;
@@ -84,11 +85,8 @@ impl MemoryFence {
     /// Returns an independent fence with the same contents.
     #[must_use]
     pub fn copy(&self) -> MemoryFence {
-        let erasures = self.1.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        MemoryFence(
-            Arc::new(Mutex::new(*self.0.lock().unwrap_or_else(PoisonError::into_inner))),
-            Arc::new(Mutex::new(erasures)),
-        )
+        let erasures = self.1.lock().clone();
+        MemoryFence(Arc::new(Mutex::new(*self.0.lock())), Arc::new(Mutex::new(erasures)))
     }
 }
 
@@ -109,7 +107,7 @@ impl Fence {
     /// Loads the fence from an in-memory fence.
     #[must_use]
     pub fn load_memory(fence: &MemoryFence) -> Fence {
-        let mark = *fence.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mark = *fence.0.lock();
         Fence {
             storage: FenceStorage::Memory(fence.clone()),
             state: mark.map_or(FenceState::Absent, FenceState::Valid),
@@ -164,7 +162,7 @@ impl Fence {
     pub fn erasures(&self) -> Vec<u8> {
         let bytes = match &self.storage {
             FenceStorage::File(path) => std::fs::read(path.with_file_name(ERASURES_FILE)).unwrap_or_default(),
-            FenceStorage::Memory(fence) => fence.1.lock().unwrap_or_else(PoisonError::into_inner).clone(),
+            FenceStorage::Memory(fence) => fence.1.lock().clone(),
         };
         let verified = bytes.split_last_chunk().filter(|(body, sum)| xxh3_64(body).to_be_bytes() == **sum);
         verified.map(|(body, _)| body.to_vec()).unwrap_or_default()
@@ -181,7 +179,7 @@ impl Fence {
                 let path = path.with_file_name(ERASURES_FILE);
                 durable_file::replace(&path, &bytes).map_err(|source| FenceError { path, action: "write", source })?;
             }
-            FenceStorage::Memory(fence) => *fence.1.lock().unwrap_or_else(PoisonError::into_inner) = bytes,
+            FenceStorage::Memory(fence) => *fence.1.lock() = bytes,
         }
         Ok(())
     }
@@ -195,7 +193,7 @@ impl Fence {
                     source,
                 })?;
             }
-            FenceStorage::Memory(fence) => *fence.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(mark),
+            FenceStorage::Memory(fence) => *fence.0.lock() = Some(mark),
         }
         self.state = FenceState::Valid(mark);
         Ok(())

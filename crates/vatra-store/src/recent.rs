@@ -11,8 +11,9 @@
 //! - For each ID, the row in memory is newer than the row in `ids`.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use vatra_model::{Position, RecordId};
 
 use crate::corruption::checksum;
@@ -323,7 +324,7 @@ impl RecentVersions {
     }
 
     fn lock(&self) -> MutexGuard<'_, VecDeque<Arc<RecentIds>>> {
-        self.versions.lock().unwrap_or_else(PoisonError::into_inner)
+        self.versions.lock()
     }
 }
 

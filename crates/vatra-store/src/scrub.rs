@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::{Mutex, MutexGuard};
 use vatra_model::{LogId, Seq};
 
 use crate::corruption::{Corruption, verify_checksum};
@@ -106,8 +106,7 @@ impl CorruptionTracker {
     }
 
     fn lock(&self) -> MutexGuard<'_, TrackerState> {
-        // Ignore poisoning: no operation can leave the state inconsistent.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -2,10 +2,11 @@
 //! fills it.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use thiserror::Error;
 use tokio::sync::{Notify, Semaphore, watch};
 use vatra_model::Position;
@@ -253,8 +254,7 @@ impl Hub {
 
 impl HubState {
     pub(crate) fn window(&self) -> MutexGuard<'_, Window> {
-        // Poisoning can be ignored: a panic under this lock occurs before or after a complete append.
-        self.window.lock().unwrap_or_else(PoisonError::into_inner)
+        self.window.lock()
     }
 
     pub(crate) fn unsubscribe(&self, id: u64) {

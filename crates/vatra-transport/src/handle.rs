@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use tokio::sync::{Notify, watch};
 use tokio::task::AbortHandle;
 use tokio::time::timeout;
@@ -244,12 +245,12 @@ pub(crate) struct DesiredState {
 impl MeshState {
     /// Locks the latest dial error of each destination. Only current dial targets have an entry, which bounds the map.
     pub(crate) fn failed_dials(&self) -> MutexGuard<'_, BTreeMap<Destination, String>> {
-        self.failed_dials.lock().unwrap_or_else(PoisonError::into_inner)
+        self.failed_dials.lock()
     }
 
     /// Locks the list of shared keys, after removing expired entries.
     fn shared_keys(&self) -> MutexGuard<'_, Vec<SharedKey>> {
-        let mut keys = self.shared_keys.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut keys = self.shared_keys.lock();
         keys.retain(|key| key.last_seen.elapsed() < TAKEOVER_TTL);
         keys
     }
@@ -298,9 +299,9 @@ impl MeshState {
         self.changed.notify_one();
     }
 
-    /// Locks the desired state. Poisoning is ignored, because each value is replaced as a whole.
+    /// Locks the desired state.
     pub(crate) fn desired(&self) -> MutexGuard<'_, DesiredState> {
-        self.desired.lock().unwrap_or_else(PoisonError::into_inner)
+        self.desired.lock()
     }
 
     pub(crate) async fn until_changed(&self) {
@@ -308,27 +309,27 @@ impl MeshState {
     }
 
     fn link(&self, node: NodeKey) -> Option<Arc<Link>> {
-        self.links.read().unwrap_or_else(PoisonError::into_inner).get(&node).cloned()
+        self.links.read().get(&node).cloned()
     }
 
     pub(crate) fn links(&self) -> BTreeMap<NodeKey, Arc<Link>> {
-        self.links.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.links.read().clone()
     }
 
     pub(crate) fn add_link(&self, link: Arc<Link>) {
-        self.links.write().unwrap_or_else(PoisonError::into_inner).insert(link.node, link);
+        self.links.write().insert(link.node, link);
     }
 
     /// Removes the link, unless a newer link to the same peer has replaced it.
     pub(crate) fn remove_link(&self, link: &Link) {
-        let mut links = self.links.write().unwrap_or_else(PoisonError::into_inner);
+        let mut links = self.links.write();
         if links.get(&link.node).is_some_and(|current| current.id == link.id) {
             links.remove(&link.node);
         }
     }
 
     pub(crate) fn remove_all_links(&self) {
-        self.links.write().unwrap_or_else(PoisonError::into_inner).clear();
+        self.links.write().clear();
     }
 }
 

@@ -2,10 +2,11 @@
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use thiserror::Error;
 use tokio::sync::{mpsc, watch};
 use vatra_model::NodeKey;
@@ -233,16 +234,16 @@ impl Link {
     }
 
     pub(crate) fn set_route_failure(&self, failure: String) {
-        *self.route_failure.lock().unwrap_or_else(PoisonError::into_inner) = Some(failure);
+        *self.route_failure.lock() = Some(failure);
     }
 
     pub(crate) fn has_been_up(&self) -> bool {
-        self.up_since.lock().unwrap_or_else(PoisonError::into_inner).is_some()
+        self.up_since.lock().is_some()
     }
 
     /// Records the time at which the link came up.
     pub(crate) fn mark_up(&self, at: SystemTime) {
-        *self.up_since.lock().unwrap_or_else(PoisonError::into_inner) = Some(at);
+        *self.up_since.lock() = Some(at);
     }
 
     /// Enables frame delivery. Called when the application receives the link's `Up` event.
@@ -275,7 +276,7 @@ impl Link {
     }
 
     pub(crate) fn info(&self) -> LinkInfo {
-        let up_since = *self.up_since.lock().unwrap_or_else(PoisonError::into_inner);
+        let up_since = *self.up_since.lock();
         LinkInfo {
             node: self.node,
             link: self.id,
@@ -283,7 +284,7 @@ impl Link {
             seen_at: self.seen_at.get().copied(),
             transport: self.transport,
             is_proxied: self.source == Some(RouteSource::Proxy),
-            route_failure: self.route_failure.lock().unwrap_or_else(PoisonError::into_inner).clone(),
+            route_failure: self.route_failure.lock().clone(),
             dialed_by_us: self.source.is_some(),
             since: up_since.unwrap_or(SystemTime::UNIX_EPOCH),
             rtt: Duration::from_micros(self.rtt_us.load(Ordering::Relaxed)),

@@ -2,17 +2,17 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 
 use anyhow::{Context, ensure};
 use clap::{Args, Subcommand};
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
+use parking_lot::Mutex;
 use serde_json::json;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
 use super::{Explain, List, describe, out};
-use crate::lab::lock;
 use crate::scenario::batch::RunRequest;
 use crate::scenario::format::{Backend, Scenario};
 use crate::scenario::netns::{self, Injector, history};
@@ -201,17 +201,17 @@ impl RunArgs {
         }
         let (bars, pending, verdicts) = (MultiProgress::new(), Mutex::new(requests.iter()), Mutex::new(Vec::new()));
         let work = || {
-            for request in std::iter::from_fn(|| lock(&pending).next().filter(|_| !interrupted.load(Ordering::Relaxed)))
+            for request in std::iter::from_fn(|| pending.lock().next().filter(|_| !interrupted.load(Ordering::Relaxed)))
             {
                 let verdict = self.run_one(request, &bars, &interrupted).with_context(|| request.scenario().name);
-                lock(&verdicts).push(
+                verdicts.lock().push(
                     verdict.inspect_err(|error| bars.suspend(|| out::note(format_args!("error: {error:#}")))).ok(),
                 );
             }
         };
         std::thread::scope(|scope| (0..self.jobs).for_each(|_| drop(scope.spawn(work))));
         // A failed run is `None`, which orders before every verdict, so any harness error decides the exit code.
-        let worst = lock(&verdicts).iter().copied().min().flatten().filter(|_| !interrupted.load(Ordering::Relaxed));
+        let worst = verdicts.lock().iter().copied().min().flatten().filter(|_| !interrupted.load(Ordering::Relaxed));
         Ok(worst.map_or(HARNESS_EXIT_CODE, Verdict::exit_code))
     }
 

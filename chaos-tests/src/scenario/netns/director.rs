@@ -6,12 +6,13 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{BufWriter, Write};
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{SyncSender, sync_channel};
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
+use parking_lot::Mutex;
 use vatra_model::Class;
 
 use super::InnerArgs;
@@ -24,7 +25,7 @@ use super::run::Run;
 use super::support::Injector;
 use crate::lab::client::links_up_in;
 use crate::lab::system::{Namespace, command, execute, poll_until};
-use crate::lab::{Wan, lock, text};
+use crate::lab::{Wan, text};
 use crate::scenario::format::Scenario;
 use crate::scenario::format::compare::Condition;
 use crate::scenario::format::mesh::Version;
@@ -91,7 +92,7 @@ pub fn run_inner(args: &InnerArgs) -> anyhow::Result<()> {
         machine.kill(run)?;
         machine.disk.iter().try_for_each(|disk| disk.unmount())?;
     }
-    let mut history = lock(&run.history);
+    let mut history = run.history.lock();
     history.flush()?;
     // Never release the lock, so that client threads that are still running cannot append a partial line.
     std::mem::forget(history);
@@ -173,7 +174,7 @@ impl Director {
             drop(worker.send(Box::new(move |_, _| Ok(done.send(())?))));
             is_done.recv()?;
         }
-        lock(&self.run.failure).take().map_or(Ok(()), Err)
+        self.run.failure.lock().take().map_or(Ok(()), Err)
     }
 
     fn schedule(&mut self, at_ms: u64, task: Task) {
@@ -423,11 +424,11 @@ impl Director {
     fn counters(&self) -> BTreeMap<String, u64> {
         let (mut sums, machines) = (BTreeMap::new(), &self.run.machines);
         let disks =
-            machines.iter().flat_map(|machine| &machine.disk).flat_map(|disk| lock(&disk.device).counts.clone());
+            machines.iter().flat_map(|machine| &machine.disk).flat_map(|disk| disk.device.lock().counts.clone());
         let files = machines.iter().filter_map(|machine| fs::read_dir(&machine.dir).ok()).flatten().flatten();
         let repairs =
             files.filter(|file| file.file_name().to_string_lossy().starts_with("store.before-repair")).count();
-        let own = lock(&self.run.counts).clone();
+        let own = self.run.counts.lock().clone();
         let has_rot = own.contains_key("flips");
         let disks = disks.chain(machines.iter().filter(|_| has_rot).flat_map(Machine::flips));
         for (name, count) in
@@ -496,9 +497,9 @@ impl Director {
             });
         }
         self.wait_for(&self.operators)?;
-        let has_rot = ["flips", "index_flips"].iter().any(|name| lock(&run.counts).contains_key(name));
+        let has_rot = ["flips", "index_flips"].iter().any(|name| run.counts.lock().contains_key(name));
         for machine in &run.machines {
-            let (node, log) = (machine.index, lock(&machine.node).log()?);
+            let (node, log) = (machine.index, machine.node.lock().log()?);
             if let Some(line) = log.lines().find(|line| line.contains("panicked at crates/")) {
                 run.record(Event::Died { node, how: line.to_owned() });
             }

@@ -11,12 +11,12 @@ use std::os::unix::fs::FileExt;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::ensure;
+use parking_lot::Mutex;
 
-use crate::lab::lock;
 use crate::lab::system::{Namespace, command, execute, poll_until};
 use crate::scenario::format::quantity::{Share, Span};
 use crate::sim::rng::SimRng;
@@ -129,14 +129,14 @@ fn serve(mut client: UnixStream, device: &Mutex<Device>) -> io::Result<()> {
             |from: usize, to: usize| head[from..to].iter().fold(0, |number, byte| number << 8 | u64::from(*byte));
         let (kind, cookie, offset, mut bytes) =
             (number(6, 8) as u16, &head[8..16], number(16, 24), vec![0; number(24, 28) as usize]);
-        let delay = Duration::from_micros(lock(device).faults.delay.0);
+        let delay = Duration::from_micros(device.lock().faults.delay.0);
         match kind {
             READ => {}
             WRITE => client.read_exact(&mut bytes)?,
             FLUSH => std::thread::sleep(delay),
             _ => return Ok(()),
         }
-        let error = if lock(device).request(kind, offset, &mut bytes)? { 0 } else { EIO };
+        let error = if device.lock().request(kind, offset, &mut bytes)? { 0 } else { EIO };
         let read = if kind == READ && error == 0 { &bytes[..] } else { &[] };
         client.write_all(&[&0x6744_6698_u32.to_be_bytes(), &error.to_be_bytes(), cookie, read].concat())?;
     }
@@ -170,17 +170,17 @@ impl Disk {
 
     /// Checks and mounts the file system, unless it is already mounted.
     pub(super) fn mount(&self) -> anyhow::Result<()> {
-        let mut nbdfuse = lock(&self.nbdfuse);
+        let mut nbdfuse = self.nbdfuse.lock();
         if nbdfuse.is_some() {
             return Ok(());
         }
         let [image, file, socket, ready] =
             ["image", "nbd", "sock", "pid"].map(|extension| self.mount_point.with_extension(extension));
-        let faults = std::mem::take(&mut lock(&self.device).faults);
+        let faults = std::mem::take(&mut self.device.lock().faults);
         // Check the file system, as at boot. The exit code is ignored: unrepairable corruption makes the mount fail.
         crate::lab::cli::run(command(if faults.ignores_flushes { "e2fsck -y -f" } else { "e2fsck -y" }).arg(image))?;
-        lock(&self.device).has_power = true;
-        lock(&self.device).has_failed = false;
+        self.device.lock().has_power = true;
+        self.device.lock().has_failed = false;
         let mut start = self.fuse_namespace.command("nbdfuse -C 1 -P");
         *nbdfuse = Some(start.args([&ready, &file]).arg("--unix").arg(socket).stderr(Stdio::null()).spawn()?);
         ensure!(poll_until(Duration::from_secs(20), || fs::remove_file(&ready).is_ok()), "nbdfuse failed to start");
@@ -189,26 +189,26 @@ impl Disk {
         let _open = File::open(device.trim())?;
         execute(command("losetup --detach").arg(device.trim()))?;
         execute(command("mount -t ext4 -o noinit_itable").arg(device.trim()).arg(&self.mount_point))?;
-        lock(&self.device).faults = faults;
+        self.device.lock().faults = faults;
         Ok(())
     }
 
     /// Cuts the power during the next flush, or after a short timeout. The fraction `share` of the unflushed sectors
     /// survives.
     pub(super) fn cut_power(&self, share: Share) -> io::Result<()> {
-        lock(&self.device).armed = Some(share);
-        poll_until(FLUSH_TIMEOUT, || !lock(&self.device).has_power);
-        lock(&self.device).cut_power()
+        self.device.lock().armed = Some(share);
+        poll_until(FLUSH_TIMEOUT, || !self.device.lock().has_power);
+        self.device.lock().cut_power()
     }
 
     /// Unmounts the file system, which discards the kernel's caches. No process may have files open on it.
     pub(super) fn unmount(&self) -> anyhow::Result<()> {
-        let Some(mut nbdfuse) = lock(&self.nbdfuse).take() else { return Ok(()) };
+        let Some(mut nbdfuse) = self.nbdfuse.lock().take() else { return Ok(()) };
         execute(command("umount").arg(&self.mount_point))?;
         execute(self.fuse_namespace.command("umount --lazy").arg(self.mount_point.with_extension("nbd")))?;
         nbdfuse.kill()?;
         nbdfuse.wait()?;
-        Ok(lock(&self.device).drain(Share::MAX)?)
+        Ok(self.device.lock().drain(Share::MAX)?)
     }
 }
 

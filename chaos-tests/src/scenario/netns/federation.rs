@@ -4,15 +4,14 @@ use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::Mutex;
 
 use anyhow::Context;
+use parking_lot::Mutex;
 use vatra_model::MemberCode;
 
 use super::history::Event;
 use super::machine::Machine;
 use super::run::Run;
-use crate::lab::lock;
 use crate::lab::system::execute;
 use crate::scenario::format::Scenario;
 
@@ -53,7 +52,7 @@ impl Federation {
         this.vatra(&format!("lab new --host 10.77.0.{{}} --dir lab --members {}", this.codes.join(",")))?;
         this.vatra("charter new --federation chaos --out draft")?;
         founders.iter().try_for_each(|node| this.vatra(&this.add_member_command(scenario, *node)))?;
-        this.sign(&lock(&this.signers))?;
+        this.sign(&this.signers.lock())?;
         Ok(this)
     }
 
@@ -92,7 +91,7 @@ impl Federation {
     ///
     /// The subject does not sign the epoch.
     fn next_epoch(&self, run: &Run, subject: &Machine, change: &str) -> anyhow::Result<()> {
-        let signers = lock(&self.signers);
+        let signers = self.signers.lock();
         let witness = witness(run, subject)?;
         self.vatra(&format!("charter new --from charter --dir nodes/{} --out draft", witness.name))?;
         self.vatra(change)?;
@@ -103,12 +102,12 @@ impl Federation {
 
     pub(super) fn join(&self, run: &Run, machine: &Machine) -> anyhow::Result<()> {
         self.next_epoch(run, machine, &self.add_member_command(&run.scenario, machine.index))?;
-        lock(&self.signers).extend(Some(machine.index).filter(|node| *node < run.scenario.mesh.nodes.len()));
+        self.signers.lock().extend(Some(machine.index).filter(|node| *node < run.scenario.mesh.nodes.len()));
         self.install_charter(&machine.dir)
     }
 
     pub(super) fn leave(&self, run: &Run, machine: &Machine) -> anyhow::Result<()> {
-        lock(&self.signers).retain(|node| *node != machine.index);
+        self.signers.lock().retain(|node| *node != machine.index);
         self.next_epoch(run, machine, &format!("charter remove draft {}", self.codes[machine.index]))
     }
 

@@ -4,10 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
+use parking_lot::{Mutex, MutexGuard};
 use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process, prlimit};
 
 use super::disk::{Disk, Faults};
@@ -18,7 +19,7 @@ use super::support::Injector;
 use crate::lab::system::{Namespace, command, execute, faketime, poll_until};
 use crate::lab::wan::ROUTING_TABLE;
 use crate::lab::wire::metric_sum;
-use crate::lab::{Client, Node, READY_SECONDS_MAX, lock, usage};
+use crate::lab::{Client, Node, READY_SECONDS_MAX, usage};
 use crate::scenario::format::verbs::{Action, DiskFault};
 use crate::scenario::network::FaultId;
 use crate::sim::rng::SimRng;
@@ -170,7 +171,7 @@ impl Machine {
     }
 
     pub(super) fn state(&self) -> MutexGuard<'_, State> {
-        lock(&self.state)
+        self.state.lock()
     }
 
     pub(super) fn is_running(&self) -> bool {
@@ -207,7 +208,7 @@ impl Machine {
         }
         launch.env_remove("HTTPS_PROXY").env_remove("https_proxy");
         launch.arg(run.previous.as_ref().filter(|_| self.state().runs_previous).unwrap_or(&run.federation.binary));
-        let (mut node, began) = (lock(&self.node), run.now());
+        let (mut node, began) = (self.node.lock(), run.now());
         node.start_with(launch)?;
         let serves = || self.client.get("/livez").is_ok();
         if poll_until(Duration::from_secs(READY_SECONDS_MAX), || serves() || node.reap().unwrap_or(true))
@@ -253,7 +254,7 @@ impl Machine {
         run: &Run,
         shutdown: impl FnOnce(&mut Node) -> anyhow::Result<()>,
     ) -> anyhow::Result<bool> {
-        let mut node = lock(&self.node);
+        let mut node = self.node.lock();
         if self.state().pid.take().is_none() {
             return Ok(false);
         }
@@ -326,9 +327,9 @@ impl Machine {
         self.signal(if is_paused { Signal::STOP } else { Signal::CONT });
         self.set_clock(run.now())?;
         let Some(disk) = &self.disk else { return Ok(()) };
-        lock(&disk.device).faults = faults;
+        disk.device.lock().faults = faults;
         // After I/O errors, ext4 stays read-only until it is checked and remounted.
-        if faults.errors.0 == 0 && lock(&disk.device).has_failed {
+        if faults.errors.0 == 0 && disk.device.lock().has_failed {
             let ran = self.kill(run)?;
             disk.unmount()?;
             if ran {
@@ -371,7 +372,7 @@ impl Machine {
     ///
     /// Uses the log because the metrics omit corruption that is found during startup.
     pub(super) fn flips(&self) -> [(&'static str, u64); 2] {
-        let log = lock(&self.node).log().unwrap_or_default();
+        let log = self.node.lock().log().unwrap_or_default();
         let rows = log.lines().filter_map(|line| line.split_once("corruption=row ")?.1.split_once(" of entries"));
         let found = BTreeSet::from_iter(rows).len() as u64;
         let left = (found > 0).then(|| self.client.status().ok()?["store"]["damaged"].as_u64()).flatten();
@@ -384,7 +385,7 @@ impl Machine {
         let mut counted = BTreeMap::new();
         while run.continues_after(500) {
             self.set_clock(run.now())?;
-            let mut node = lock(&self.node);
+            let mut node = self.node.lock();
             if let Some(status) = node.exit_status()? {
                 node.reap()?;
                 self.state().pid = None;

@@ -4,14 +4,15 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{BufWriter, Write};
 use std::path::PathBuf;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Mutex, OnceLock};
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 use super::federation::Federation;
 use super::history::{Event, Record};
 use super::machine::Machine;
-use crate::lab::lock;
 use crate::scenario::format::Scenario;
 use crate::sim::rng::SimRng;
 
@@ -48,7 +49,7 @@ impl Run {
 
     pub(super) fn record_at(&self, at: u64, event: Event) {
         let line = serde_json::to_string(&Record { at, event });
-        self.fail_on(line.map_err(Into::into).and_then(|line| Ok(writeln!(lock(&self.history), "{line}")?)));
+        self.fail_on(line.map_err(Into::into).and_then(|line| Ok(writeln!(self.history.lock(), "{line}")?)));
     }
 
     /// Adds a line to the timeline and prints it for the progress display.
@@ -58,12 +59,12 @@ impl Run {
     }
 
     pub(super) fn count(&self, name: &'static str, more: u64) {
-        *lock(&self.counts).entry(name).or_default() += more;
+        *self.counts.lock().entry(name).or_default() += more;
     }
 
     pub(super) fn fail_on(&self, result: anyhow::Result<()>) {
         if let Err(error) = result {
-            lock(&self.failure).get_or_insert(error);
+            self.failure.lock().get_or_insert(error);
         }
     }
 

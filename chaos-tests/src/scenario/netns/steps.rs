@@ -13,7 +13,6 @@ use vatra_store::{OpenOptions, Space, Store};
 use super::history::Event;
 use super::machine::Machine;
 use super::run::Run;
-use crate::lab::lock;
 use crate::lab::system::{command, execute};
 use crate::scenario::format::mesh::Version;
 use crate::scenario::format::quantity::Share;
@@ -181,7 +180,7 @@ impl Machine {
         disk.cut_power(share)?;
         let ran = self.kill(run)?;
         self.state().is_losing_power = false;
-        if lock(&disk.device).faults.ignores_flushes {
+        if disk.device.lock().faults.ignores_flushes {
             self.state().may_not_open = true;
             run.record(Event::Destroyed { node: self.index });
         }

@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 use vatra_api::{AuditClass, AuditEvent, request_source};
 use vatra_sinks::Failure;
@@ -66,36 +67,36 @@ impl AuditWriter {
     }
 
     pub(crate) fn record_request(&self, event: AuditEvent, class: AuditClass, source: Option<IpAddr>) {
-        lock(&self.state).queue.push(Entry { at: wall(), source, event }, class);
+        self.state.lock().queue.push(Entry { at: wall(), source, event }, class);
     }
 
     pub(crate) fn record_reads(&self, reads: Reads<'_>) {
         let now = now();
         for records in reads.records.chunks(RECORDS_PER_LOCK) {
-            lock(&self.state).queue.push_reads(Reads { records, ..reads }, now);
+            self.state.lock().queue.push_reads(Reads { records, ..reads }, now);
         }
     }
 
     /// Queues the counts of all omitted events, without waiting until they are due.
     pub(crate) fn summarise(&self) {
-        lock(&self.state).queue.summarise(now(), true);
+        self.state.lock().queue.summarise(now(), true);
     }
 
     pub(crate) fn health(&self) -> AuditHealth {
-        let State { queue, error, excess_files, .. } = &*lock(&self.state);
+        let State { queue, error, excess_files, .. } = &*self.state.lock();
         AuditHealth { error: error.clone(), limited_actors: queue.limited_actors(), excess_files: *excess_files }
     }
 
     /// Returns the failure that is blocking each audit sink on this node, by sink name.
     pub(crate) fn sink_failures(&self) -> MutexGuard<'_, BTreeMap<String, Failure>> {
-        lock(&self.sink_failures)
+        self.sink_failures.lock()
     }
 
     /// Waits until the queued events are durable, or for at most [`FLUSH_TIMEOUT`].
     pub(crate) async fn flush(&self) {
         let (done, flushed) = oneshot::channel();
         {
-            let waiters = &mut lock(&self.state).flush_waiters;
+            let waiters = &mut self.state.lock().flush_waiters;
             waiters.retain(|waiter| !waiter.is_closed());
             waiters.push(done);
         }
@@ -111,7 +112,7 @@ fn run(mut appender: Appender, state: &Weak<Mutex<State>>) {
     while let Some(state) = state.upgrade() {
         let mut flush_waiters = Vec::new();
         if batch.is_empty() {
-            let mut state = lock(&state);
+            let mut state = state.lock();
             (batch, flush_waiters) = (state.queue.take(now()), std::mem::take(&mut state.flush_waiters));
         }
         if !batch.is_empty() || !flush_waiters.is_empty() {
@@ -119,7 +120,7 @@ fn run(mut appender: Appender, state: &Weak<Mutex<State>>) {
             if error.is_none() {
                 batch = Vec::new();
             }
-            let mut state = lock(&state);
+            let mut state = state.lock();
             if let (Some(error), None) = (&error, &state.error) {
                 tracing::error!(%error, "failed to write audit log; retrying");
             }
@@ -132,8 +133,4 @@ fn run(mut appender: Appender, state: &Weak<Mutex<State>>) {
 
 fn now() -> Now {
     Now { instant: Instant::now(), wall: wall() }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

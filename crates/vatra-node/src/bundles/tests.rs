@@ -317,7 +317,7 @@ async fn entries_past_revocation_are_retracted_and_not_exported() {
     assert_eq!(seqs(&fixture.export(None).await), [0, 1, 2, 3]);
     let intake = fixture.import(file).await;
     assert!(intake.is_err(), "a bundle from a revoked node must be rejected: {intake:?}");
-    let listed = shared.listing.read().expect("lock is not poisoned").oldest_first(None).count();
+    let listed = shared.listing.read().oldest_first(None).count();
     assert_eq!(listed, 4);
 
     let digest = shared.state.borrow().digest;
@@ -334,6 +334,6 @@ async fn entries_past_revocation_are_retracted_and_not_exported() {
     );
     let node = start(&dir.path().join("lab/ua-1")).await;
     assert_eq!((node.shared.state.borrow().digest, node.shared.state.borrow().alerts), (digest, 4));
-    assert_eq!(node.shared.listing.read().expect("lock is not poisoned").oldest_first(None).count(), 4);
+    assert_eq!(node.shared.listing.read().oldest_first(None).count(), 4);
     node.stop().await;
 }

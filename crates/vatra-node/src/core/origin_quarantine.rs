@@ -4,8 +4,9 @@
 //! effect on this node, and re-emits the withheld events when the origin is released.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
+use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
 use vatra_model::view::Summary;
 use vatra_model::{LogId, Position, RecordId, codec};
@@ -95,7 +96,7 @@ pub(crate) struct OriginFilter(RwLock<Arc<[AppliedRule]>>);
 
 impl OriginFilter {
     pub(crate) fn rules(&self) -> Arc<[AppliedRule]> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.read().clone()
     }
 
     /// Returns the index in [`OriginFilter::rules`] of a rule that hides `record`, if a quarantined origin created it.
@@ -207,7 +208,7 @@ impl NodeCore {
         }
         state.is_unsaved |= !rules.is_empty();
         active.extend(rules.into_iter().map(|(origin, rule)| AppliedRule { origin, rule, from, release: None }));
-        *state.filter.0.write().unwrap_or_else(PoisonError::into_inner) = active.into();
+        *state.filter.0.write() = active.into();
     }
 
     /// Saves the rules if they have changed, or re-emits the next events of a released origin.

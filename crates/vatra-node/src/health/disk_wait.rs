@@ -3,9 +3,9 @@
 //! A write can take minutes or never finish, and it cannot be cancelled. Tracking its duration lets other threads
 //! reject new requests instead of queueing them behind it.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::histogram::Histogram;
 use vatra_api_types::{ServiceError, ServiceErrorKind};
@@ -58,7 +58,7 @@ impl DiskWait {
 
     /// Returns the start time of the write in progress, if there is one.
     pub(crate) fn write_started_at(&self) -> Option<Instant> {
-        *self.since.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.since.lock()
     }
 
     /// Checks that the disk is responsive.
@@ -77,6 +77,6 @@ impl DiskWait {
     }
 
     fn set(&self, since: Option<Instant>) {
-        *self.since.lock().unwrap_or_else(PoisonError::into_inner) = since;
+        *self.since.lock() = since;
     }
 }

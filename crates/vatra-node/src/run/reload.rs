@@ -1,6 +1,6 @@
 //! Configuration reload at runtime, triggered by SIGHUP or an API request.
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use tokio::signal::unix::Signal;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -75,7 +75,7 @@ impl Reloader {
     /// Writes the current charter to the charter file, which CLI commands read. A file that is newer or has diverged is
     /// left alone.
     async fn sync_charter_file(&self) {
-        let charter = self.shared.trust.read().unwrap_or_else(PoisonError::into_inner).charter().clone();
+        let charter = self.shared.trust.read().charter().clone();
         let (dir, path) = (self.config.borrow().dir.clone(), self.config.borrow().charter_file.clone());
         let write = {
             let charter = charter.clone();
@@ -162,7 +162,7 @@ impl Reloader {
 
     /// Submits the charter file to the core if it extends the current charter. Returns whether it did.
     fn reload_charter(&self, config: &NodeConfig) -> Result<bool, String> {
-        let trust = self.shared.trust.read().unwrap_or_else(PoisonError::into_inner).clone();
+        let trust = self.shared.trust.read().clone();
         let bytes = config.charter.encode();
         let merged = trust.charter().merged(&bytes).map_err(|error| error.to_string())?;
         if let Some(epoch) = merged.diverged {

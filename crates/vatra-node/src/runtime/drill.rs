@@ -1,9 +1,10 @@
 //! Drills: temporary link cuts that an operator starts and that heal automatically.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use vatra_model::{MemberCode, NodeKey, WallMs};
 use vatra_transport::{Mesh, PeerSet};
 
@@ -96,7 +97,7 @@ impl Drills {
         if members.is_empty() {
             return PeerSet::All;
         }
-        let trust = self.trust.read().unwrap_or_else(PoisonError::into_inner).clone();
+        let trust = self.trust.read().clone();
         let nodes: BTreeSet<NodeKey> = trust
             .nodes()
             .filter(|certificate| members.contains(&certificate.member))
@@ -105,7 +106,7 @@ impl Drills {
         PeerSet::Nodes(nodes)
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> parking_lot::MutexGuard<'_, State> {
+        self.state.lock()
     }
 }

@@ -4,9 +4,10 @@ mod neighbours;
 mod outputs;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::RwLock;
 use tokio::sync::{Notify, oneshot, watch};
 use vatra_model::pack::Packer;
 use vatra_model::{CheckedEntry, NodeKey, Position, WallMs};
@@ -139,7 +140,7 @@ impl DriverHandle {
             // Evict earlier events, so that they are read from the store with the retraction applied.
             self.recent.invalidate_to(position);
         }
-        let mut listing = self.listing.write().unwrap_or_else(PoisonError::into_inner);
+        let mut listing = self.listing.write();
         // Use the same time that a restart would load from the stream rows.
         let at = update.events.first().map_or(at, |event| event.received_at);
         let mut summaries = update.summaries;
@@ -343,7 +344,7 @@ impl Driver {
             let bounds = ClockBounds { not_before: self.core.not_before(), served: self.shared.served.get() };
             let mut listing = Listing::load_with(&self.shared.views, bounds)?;
             self.shared.withhold_quarantined(&mut listing, Position(0));
-            *self.shared.listing.write().unwrap_or_else(PoisonError::into_inner) = listing;
+            *self.shared.listing.write() = listing;
         }
         Ok(())
     }
@@ -354,7 +355,7 @@ impl Driver {
         }
         self.quarantine_changes.mark_unchanged();
         if self.core.set_quarantined(self.shared.site.read(|state| state.quarantined())) {
-            let mut listing = self.shared.listing.write().unwrap_or_else(PoisonError::into_inner);
+            let mut listing = self.shared.listing.write();
             self.shared.withhold_quarantined(&mut listing, Position(0));
         }
     }

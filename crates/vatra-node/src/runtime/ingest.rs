@@ -8,9 +8,10 @@
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, RwLock};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::RwLock;
 use vatra_model::certificate::NodeCertificate;
 use vatra_model::codec;
 use vatra_model::limits::FRAME_INFLATED_BYTES_MAX;
@@ -158,7 +159,7 @@ impl Ingest {
         assert_ne!(plain, b"panic, please", "deliberate test panic");
         let message: Message = codec::decode(&plain, "message").map_err(|e| malformed(e.to_string()))?;
         message.check().map_err(|e| malformed(e.to_string()))?;
-        let trust = self.trust.read().unwrap_or_else(std::sync::PoisonError::into_inner).clone();
+        let trust = self.trust.read().clone();
         Ok(match message {
             // On the control lane, entries would overtake all other traffic and be verified on the async runtime's
             // thread.

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use vatra_model::NodeKey;
@@ -106,7 +106,7 @@ pub(crate) async fn report_links(mesh: Mesh, shared: Arc<DriverHandle>, announce
         // Keep the last addresses while there are no links. They remain the best guess, and no peer would receive an
         // update.
         let observed = if seen_at.is_empty() { reported.0.clone() } else { seen_at };
-        let trust = shared.trust.read().unwrap_or_else(PoisonError::into_inner).clone();
+        let trust = shared.trust.read().clone();
         let has_siblings = trust.nodes().any(|other| are_siblings(&trust, &mesh.node(), &other.key));
         let lan = if announces_lan && has_siblings { mesh.interface_addresses() } else { Vec::new() };
         if reported.0 != observed || reported.1 != lan {

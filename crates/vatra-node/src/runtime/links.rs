@@ -2,9 +2,10 @@
 //! closed.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use vatra_model::codec;
 use vatra_model::pack::Packer;
 use vatra_model::wire::{EntriesFrame, Message};
@@ -67,23 +68,23 @@ impl Links {
     pub(crate) fn up(&self, node: NodeKey, link: LinkId) {
         let lanes =
             LinkLanes { link, sent_descriptors: std::array::from_fn(|_| Mutex::new(SentDescriptors::default())) };
-        lock(&self.links).insert(node, Arc::new(lanes));
-        lock(&self.rejected_by).remove(&node);
+        self.links.lock().insert(node, Arc::new(lanes));
+        self.rejected_by.lock().remove(&node);
     }
 
     /// Returns whether `link` is the current link of its node.
     pub(crate) fn is_live(&self, link: LinkId) -> bool {
-        lock(&self.links).values().any(|lanes| lanes.link == link)
+        self.links.lock().values().any(|lanes| lanes.link == link)
     }
 
     /// Returns whether there is a link to `node`.
     pub(crate) fn is_linked(&self, node: &NodeKey) -> bool {
-        lock(&self.links).contains_key(node)
+        self.links.lock().contains_key(node)
     }
 
     /// Records why a link closed.
     pub(crate) fn record_disconnect(&self, node: NodeKey, disconnect: Disconnect) {
-        let mut all = lock(&self.disconnects);
+        let mut all = self.disconnects.lock();
         if all.len() < DISCONNECTS_MAX || all.contains_key(&node) {
             all.insert(node, disconnect);
         }
@@ -91,10 +92,10 @@ impl Links {
 
     /// Records why a connection with an unlinked node was rejected. The time of an earlier disconnect is preserved.
     pub(crate) fn record_rejection(&self, node: NodeKey, rejection: Disconnect) {
-        if lock(&self.links).contains_key(&node) {
+        if self.links.lock().contains_key(&node) {
             return;
         }
-        let mut all = lock(&self.disconnects);
+        let mut all = self.disconnects.lock();
         if let Some(disconnect) = all.get_mut(&node) {
             disconnect.reason = rejection.reason;
         } else if all.len() < DISCONNECTS_MAX {
@@ -104,7 +105,7 @@ impl Links {
 
     /// Records why `node` rejected this node.
     pub(crate) fn record_rejected_by(&self, node: NodeKey, rejection: Disconnect) {
-        let mut all = lock(&self.rejected_by);
+        let mut all = self.rejected_by.lock();
         if all.len() < DISCONNECTS_MAX || all.contains_key(&node) {
             all.insert(node, rejection);
         }
@@ -112,16 +113,16 @@ impl Links {
 
     /// Returns the reason that `node` gave for rejecting this node.
     pub(crate) fn rejected_by(&self, node: &NodeKey) -> Option<Disconnect> {
-        lock(&self.rejected_by).get(node).cloned()
+        self.rejected_by.lock().get(node).cloned()
     }
 
     /// Returns the last disconnect from `node` since startup, if any.
     pub(crate) fn last_disconnect(&self, node: &NodeKey) -> Option<Disconnect> {
-        lock(&self.disconnects).get(node).cloned()
+        self.disconnects.lock().get(node).cloned()
     }
 
     pub(crate) fn down(&self, node: NodeKey, link: LinkId) {
-        let mut links = lock(&self.links);
+        let mut links = self.links.lock();
         if links.get(&node).is_some_and(|lanes| lanes.link == link) {
             links.remove(&node);
         }
@@ -138,8 +139,8 @@ impl Links {
         entries: &[&Entry],
         last: &mut Option<EncodedFrame>,
     ) -> Result<(), SendError> {
-        let lanes = lock(&self.links).get(&peer).cloned().ok_or(SendError::NoLink)?;
-        let mut descriptors = lock(&lanes.sent_descriptors[lane.index()]);
+        let lanes = self.links.lock().get(&peer).cloned().ok_or(SendError::NoLink)?;
+        let mut descriptors = lanes.sent_descriptors[lane.index()].lock();
         let frame = descriptors.frame(request, entries.iter().copied(), |log| sender.origins.descriptor(log));
         let reusable = last.as_ref().filter(|last| last.frame.logs == frame.logs && last.frame.request == request);
         let bytes = match reusable {
@@ -157,10 +158,6 @@ impl Links {
 /// Encodes and compresses a message into a frame.
 pub(crate) fn encode(packer: &mut Packer, message: &Message) -> Bytes {
     Bytes::from(packer.pack(&codec::encode(message)))
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -2,9 +2,9 @@
 //! sources within each priority.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use vatra_model::NodeKey;
 
 /// Priority of a mailbox item. Lower values are received first.
@@ -166,7 +166,7 @@ impl<T> Mailbox<T> {
         let mut state = self.lock();
         while !state.has_capacity(urgency, weight) && !state.is_closed {
             state.senders += 1;
-            state = self.not_full.wait(state).unwrap_or_else(PoisonError::into_inner);
+            self.not_full.wait(&mut state);
             state.senders -= 1;
         }
         self.enqueue(state, urgency, weight, item)
@@ -206,7 +206,7 @@ impl<T> Mailbox<T> {
                 return true;
             }
             state.is_reader_asleep = true;
-            state = self.not_empty.wait_timeout(state, left).unwrap_or_else(PoisonError::into_inner).0;
+            self.not_empty.wait_for(&mut state, left);
             state.is_reader_asleep = false;
         }
         if state.is_empty() {
@@ -255,7 +255,7 @@ impl<T> Mailbox<T> {
     }
 
     fn lock(&self) -> MutexGuard<'_, State<T>> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

@@ -1,7 +1,5 @@
 //! Node names for log messages and doctor findings.
 
-use std::sync::PoisonError;
-
 use vatra_model::NodeKey;
 use vatra_replica::Trust;
 
@@ -17,5 +15,5 @@ pub(crate) fn name_of(trust: &Trust, node: &NodeKey) -> String {
 
 /// Formats a node like [`name_of`], from the trust state that the driver shares with the other threads.
 pub(crate) fn current_name_of(trust: &SharedTrust, node: &NodeKey) -> String {
-    name_of(&trust.read().unwrap_or_else(PoisonError::into_inner), node)
+    name_of(&trust.read(), node)
 }

@@ -7,9 +7,9 @@
 //! are derived from entries, so the node rebuilds its store if one of those is corrupt.
 
 use std::path::Path;
-use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::{Condvar, Mutex};
 use vatra_projection::rows::garbage;
 use vatra_store::{PageLimits, Reader, Space};
 
@@ -110,18 +110,18 @@ impl Scrub {
 
     /// Sleeps for `time`, or until the scrub is closed. Returns `true` if it is closed.
     fn sleep(&self, time: Duration) -> bool {
-        let closed = self.is_closed.lock().unwrap_or_else(PoisonError::into_inner);
-        let waited = self.closed.wait_timeout_while(closed, time, |is_closed| !*is_closed);
-        *waited.unwrap_or_else(PoisonError::into_inner).0
+        let mut closed = self.is_closed.lock();
+        self.closed.wait_while_for(&mut closed, |is_closed| !*is_closed, time);
+        *closed
     }
 
     fn is_closed(&self) -> bool {
-        *self.is_closed.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.is_closed.lock()
     }
 
     /// Stops the current pass and all future ones.
     pub(crate) fn close(&self) {
-        *self.is_closed.lock().unwrap_or_else(PoisonError::into_inner) = true;
+        *self.is_closed.lock() = true;
         self.closed.notify_all();
     }
 }

@@ -2,9 +2,9 @@
 //! progress at a time.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use vatra_model::NodeKey;
 
 use crate::core::Request;
@@ -72,10 +72,10 @@ impl ServeQueue {
             if let Some(found) = state.pop() {
                 return Some(found);
             }
-            state = match state.next_resume_delay() {
-                Some(wait) => self.arrived.wait_timeout(state, wait).unwrap_or_else(PoisonError::into_inner).0,
-                None => self.arrived.wait(state).unwrap_or_else(PoisonError::into_inner),
-            };
+            match state.next_resume_delay() {
+                Some(wait) => _ = self.arrived.wait_for(&mut state, wait),
+                None => self.arrived.wait(&mut state),
+            }
         }
         None
     }
@@ -105,7 +105,7 @@ impl ServeQueue {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

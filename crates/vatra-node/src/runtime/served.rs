@@ -3,8 +3,8 @@
 //! After a clock that was ahead is corrected, only the versions up to this time have to stay in the future.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use vatra_model::WallMs;
 
 /// The file `served` in the node directory, and the time that it contains.
@@ -22,12 +22,12 @@ impl ServedFile {
     }
 
     pub(crate) fn get(&self) -> WallMs {
-        *self.saved.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.saved.lock()
     }
 
     /// Durably raises the time to `served`. A failure is only logged, because a node with a full disk must keep serving.
     pub(crate) fn raise(&self, served: WallMs) {
-        let mut saved = self.saved.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut saved = self.saved.lock();
         if served > *saved {
             *saved = served;
             if let Err(error) = vatra_store::replace_file(&self.path, format!("{served}\n").as_bytes()) {

@@ -6,8 +6,9 @@
 //! acknowledgement that reaches that position.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use vatra_model::{LogId, Position};
 use vatra_projection::lineage::Lineage;
 use vatra_site::{CURSOR_BYTES_MAX, SUBSCRIPTIONS_MAX};
@@ -63,7 +64,7 @@ impl PortableCursors {
     /// Records that `reader` has consumed the stream up to `at`, while the stream ends at `now`. Returns a portable
     /// cursor if the subscription has reached a recorded point.
     pub(crate) fn advance(&self, reader: &str, at: Position, now: StreamPoint) -> Option<String> {
-        let mut points = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut points = self.0.lock();
         if at >= now.position {
             points.remove(reader);
             return now.portable();

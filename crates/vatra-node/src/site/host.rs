@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use vatra_model::certificate::NodeCertificate;
 use vatra_model::pack::Packer;
@@ -47,7 +48,7 @@ pub(crate) fn are_siblings(trust: &Trust, one: &NodeKey, other: &NodeKey) -> boo
 
 impl SiteHost {
     fn trust(&self) -> Arc<Trust> {
-        self.trust.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.trust.read().clone()
     }
 }
 
@@ -96,7 +97,7 @@ impl Host for SiteHost {
     }
 
     fn send(&self, node: NodeKey, bytes: Vec<u8>) -> bool {
-        let frame = encode(&mut self.packer.lock().unwrap_or_else(PoisonError::into_inner), &Message::Site { bytes });
+        let frame = encode(&mut self.packer.lock(), &Message::Site { bytes });
         self.mesh.send(node, Lane::Control, frame).is_ok()
     }
 

@@ -5,7 +5,7 @@
 //! receives after starting, in case its whole disk was rolled back.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use vatra_model::pacing::Backoff;
@@ -54,7 +54,7 @@ struct UsedSerials {
 /// Returns the serial numbers of this site among the alerts that changed after `after`.
 fn used_serials(node: &DriverHandle, member: MemberCode, after: Position) -> anyhow::Result<UsedSerials> {
     let records: Vec<_> = {
-        let listing = node.listing.read().unwrap_or_else(PoisonError::into_inner);
+        let listing = node.listing.read();
         let own =
             listing.all().filter(|row| (row.summary.owner, row.summary.record_kind) == (member, RecordKind::Alert));
         own.filter(|row| row.latest > after).map(|row| row.record).collect()

@@ -11,10 +11,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use vatra_model::certificate::SignedCertificate;
 use vatra_model::schema::enums::Tlp;
@@ -357,7 +358,7 @@ impl SinkInspector {
 
     /// Returns the authority for the given configuration and charter.
     pub(crate) fn authority(&self, config: Arc<NodeConfig>, trust: Arc<Trust>) -> Arc<SinkAuthority> {
-        let mut cached = self.authority.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cached = self.authority.lock();
         cached.take_if(|known| !Arc::ptr_eq(&known.config, &config) || !Arc::ptr_eq(&known.trust, &trust));
         let new = || {
             let sealing = config.sealing.keys.settings_keys().collect();
@@ -368,14 +369,14 @@ impl SinkInspector {
 
     /// Returns this node's assessment of `sink`.
     pub(crate) fn inspect(&self, authority: &Arc<SinkAuthority>, name: &str, sink: &Subscription) -> Arc<Inspection> {
-        let mut inspections = self.inspections.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut inspections = self.inspections.lock();
         let Subscription { version, is_unconfirmed, paused, secret, tag, settings, .. } = sink;
         let key = (*version, *is_unconfirmed, paused.clone(), secret.clone(), tag.clone(), settings.clone());
         let known = inspections.get(name).filter(|known| known.sink == key);
         if let Some(known) = known.filter(|known| Arc::ptr_eq(&known.authority, authority)) {
             return known.inspection.clone();
         }
-        let was_trusted = self.accepted.lock().unwrap_or_else(PoisonError::into_inner).contains(tag);
+        let was_trusted = self.accepted.lock().contains(tag);
         let inspection = Arc::new(authority.inspect(name, sink, was_trusted));
         let cached = CachedInspection { authority: authority.clone(), sink: key, inspection: inspection.clone() };
         inspections.insert(name.to_owned(), cached);
@@ -385,9 +386,9 @@ impl SinkInspector {
     /// Forgets all sinks except `current`, and records which of those this node trusts.
     pub(crate) async fn remember(&self, current: &[(String, Subscription, Arc<Inspection>)]) {
         let exists = |name: &String| current.iter().any(|(known, ..)| known == name);
-        self.inspections.lock().unwrap_or_else(PoisonError::into_inner).retain(|name, _| exists(name));
+        self.inspections.lock().retain(|name, _| exists(name));
         let bytes = {
-            let mut accepted = self.accepted.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut accepted = self.accepted.lock();
             let is_trusted =
                 |inspection: &Inspection| inspection.opened.as_ref().is_some_and(|opened| opened.is_trusted);
             let trusted =

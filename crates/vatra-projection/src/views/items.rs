@@ -11,7 +11,7 @@ use vatra_model::{Audience, KeyId, LogId, MemberCode, Position, RecordId, Seq, W
 use vatra_store::Snapshot;
 use vatra_stream::EventType;
 
-use super::{Views, all_positions, event_type, lock};
+use super::{Views, all_positions, event_type};
 use crate::Result;
 use crate::expiry::{self, Expiry};
 
@@ -144,17 +144,17 @@ impl Views {
     /// `latest` is the position of the record's latest change, and must have been read before `snapshot` was taken.
     pub fn list_item(&self, snapshot: &Snapshot, record: RecordId, latest: Position) -> Result<Option<Arc<ListItem>>> {
         let forks = self.origins.forks();
-        if let Some(item) = lock(&self.items).find(&forks, &record, latest) {
+        if let Some(item) = self.items.lock().find(&forks, &record, latest) {
             return Ok(Some(item));
         }
         let Some(item) = self.current_item(snapshot, record)?.map(Arc::new) else { return Ok(None) };
-        lock(&self.items).insert(latest, &item);
+        self.items.lock().insert(latest, &item);
         Ok(Some(item))
     }
 
     /// Clears the item cache. Required after records have changed without a new stream position.
     pub fn clear_item_cache(&self) {
-        *lock(&self.items) = ItemCache::default();
+        *self.items.lock() = ItemCache::default();
     }
 
     /// Builds the current list item of `record` without using the cache, or returns `None` if it is not visible.

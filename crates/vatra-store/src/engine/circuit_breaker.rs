@@ -1,8 +1,8 @@
 //! Circuit breaker for commits. It trips after a failed commit and then admits at most one attempt per second.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use parking_lot::{Mutex, MutexGuard};
 use vatra_model::WallMs;
 
 use crate::engine::{Health, ReadOnlyReason};
@@ -65,8 +65,7 @@ impl CircuitBreaker {
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<Trip>> {
-        // Poisoning is harmless: no code panics under the lock, and the state is a plain value.
-        self.tripped.lock().unwrap_or_else(PoisonError::into_inner)
+        self.tripped.lock()
     }
 }
 

@@ -21,9 +21,11 @@ mod memtable;
 use std::fmt;
 use std::io;
 use std::path::Path;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
+
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use crate::engine::circuit_breaker::CircuitBreaker;
 use crate::engine::fault::{from_io, reason};
@@ -137,19 +139,19 @@ fn open_file(dir: &Path, name: &str) -> Result<(JournalFile, Vec<Record>), Engin
 
 impl Inner {
     fn writer(&self) -> MutexGuard<'_, Writer> {
-        self.writer.lock().unwrap_or_else(PoisonError::into_inner)
+        self.writer.lock()
     }
 
     fn standby(&self) -> MutexGuard<'_, JournalFile> {
-        self.standby.lock().unwrap_or_else(PoisonError::into_inner)
+        self.standby.lock()
     }
 
     fn recent(&self) -> MutexGuard<'_, MemtableState> {
-        self.recent.lock().unwrap_or_else(PoisonError::into_inner)
+        self.recent.lock()
     }
 
     fn signal(&self) -> MutexGuard<'_, Signal> {
-        self.signal.lock().unwrap_or_else(PoisonError::into_inner)
+        self.signal.lock()
     }
 
     /// Appends `batch` to the journal, or commits it directly to the engine.
@@ -205,19 +207,19 @@ impl Inner {
 
     fn run_checkpointer(&self) {
         loop {
-            let signal = self.signal();
-            let woken = self.signalled.wait_while(signal, |signal| !signal.has_rows && !signal.is_stopped);
-            let signal = woken.unwrap_or_else(PoisonError::into_inner);
-            let woken = self
-                .signalled
-                .wait_timeout_while(signal, CHECKPOINT_DELAY, |signal| !signal.is_urgent && !signal.is_stopped);
-            let (mut signal, _) = woken.unwrap_or_else(PoisonError::into_inner);
+            let mut signal = self.signal();
+            self.signalled.wait_while(&mut signal, |signal| !signal.has_rows && !signal.is_stopped);
+            self.signalled.wait_while_for(
+                &mut signal,
+                |signal| !signal.is_urgent && !signal.is_stopped,
+                CHECKPOINT_DELAY,
+            );
             if signal.is_stopped {
                 return;
             }
             *signal = Signal::default();
             drop(signal);
-            let _rotation = self.rotation.lock().unwrap_or_else(PoisonError::into_inner);
+            let _rotation = self.rotation.lock();
             if let Err(error) = self.rotate_and_checkpoint() {
                 tracing::error!(%error, "failed to checkpoint the write-ahead log");
             }
@@ -278,7 +280,7 @@ impl Engine for JournaledEngine {
     }
 
     fn compact(&self) -> Result<(), EngineError> {
-        let rotation = self.inner.rotation.lock().unwrap_or_else(PoisonError::into_inner);
+        let rotation = self.inner.rotation.lock();
         // Cleared files still contain old rows, which may include erased data. Overwrite both.
         for _ in FILE_NAMES {
             self.inner.rotate_and_checkpoint()?;

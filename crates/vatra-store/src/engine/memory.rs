@@ -5,8 +5,9 @@
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, ControlFlow};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use vatra_model::{LogId, Seq, WallMs};
 
 use crate::engine::{
@@ -180,8 +181,7 @@ impl MemoryDisk {
     }
 
     fn lock(&self) -> MutexGuard<'_, DiskState> {
-        // Ignore poisoning: a panic ends the simulation, and the state is then only read for the report.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

@@ -18,8 +18,9 @@ use std::io;
 use std::ops::ControlFlow;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
+use parking_lot::Mutex;
 use redb::backends::FileBackend;
 use redb::{Database, Durability, ReadOnlyTable, ReadTransaction, ReadableTableMetadata, TableDefinition};
 
@@ -107,7 +108,7 @@ impl RedbEngine {
 
 impl Engine for RedbEngine {
     fn commit(&self, batch: &Batch) -> Result<(), EngineError> {
-        let mut writer = self.writer.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut writer = self.writer.lock();
         self.breaker.admit().map_err(EngineError::ReadOnly)?;
         let Err(error) = self.attempt(batch) else {
             compaction::queue_commit(&mut writer, batch);

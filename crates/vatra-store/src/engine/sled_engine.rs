@@ -14,7 +14,9 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::{Bound, ControlFlow};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::{Mutex, MutexGuard};
 
 use self::files::{SyncedFiles, allocated_bytes, check_free_space, open_database};
 use crate::engine::circuit_breaker::CircuitBreaker;
@@ -61,7 +63,7 @@ impl SledEngine {
     }
 
     fn lock(&self) -> MutexGuard<'_, SledState> {
-        lock(&self.shared)
+        self.shared.lock()
     }
 
     /// Reopens the database after a failure and rolls back the failed commit.
@@ -113,7 +115,7 @@ impl SledEngine {
 
 impl Engine for SledEngine {
     fn commit(&self, batch: &Batch) -> Result<(), EngineError> {
-        let mut writer = self.writer.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut writer = self.writer.lock();
         self.breaker.admit().map_err(EngineError::ReadOnly)?;
         let result = check_free_space(&writer.path).and_then(|()| {
             if writer.is_broken {
@@ -153,7 +155,7 @@ impl Engine for SledEngine {
     }
 
     fn disk_bytes(&self) -> u64 {
-        let writer = self.writer.lock().unwrap_or_else(PoisonError::into_inner);
+        let writer = self.writer.lock();
         allocated_bytes(&writer.path) + allocated_bytes(&writer.path.join("blobs"))
     }
 }
@@ -183,7 +185,7 @@ impl SledSnapshot {
         space: Space,
         read: impl FnOnce(&sled::Db, &UndoLog) -> Result<T, EngineError>,
     ) -> Result<T, EngineError> {
-        let shared = lock(&self.shared);
+        let shared = self.shared.lock();
         if shared.undo.is_invalidated(self.generation) {
             return Err(EngineError::Reopened);
         }
@@ -290,7 +292,7 @@ impl EngineSnapshot for SledSnapshot {
 
 impl Drop for SledSnapshot {
     fn drop(&mut self) {
-        lock(&self.shared).undo.end(self.generation);
+        self.shared.lock().undo.end(self.generation);
     }
 }
 
@@ -306,9 +308,4 @@ fn classify(error: sled::Error) -> EngineError {
         sled::Error::Io(error) => from_io(error),
         other => EngineError::Corrupt { location: "the database directory", detail: other.to_string() },
     }
-}
-
-fn lock(shared: &Mutex<SledState>) -> MutexGuard<'_, SledState> {
-    // Ignore poisoning: only sled can panic under the lock, and those panics are caught.
-    shared.lock().unwrap_or_else(PoisonError::into_inner)
 }

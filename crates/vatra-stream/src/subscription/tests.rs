@@ -1,9 +1,9 @@
 //! Subscription tests with in-memory event sources.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use proptest::prelude::*;
 use serde_json::Value;
 use tokio::sync::watch;
@@ -40,7 +40,7 @@ impl MemorySource {
     }
 
     fn push(&self, severities: &[Severity]) {
-        let mut all = self.severities.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.severities.lock();
         all.extend_from_slice(severities);
         self.durable.send_replace(Position(all.len() as u64));
     }
@@ -95,7 +95,7 @@ impl EventSource for MemorySource {
 
     fn events_after(&self, after: Position, limit: usize) -> Result<EventBatch, ReadError> {
         assert_ne!(self.panic_at, Some(after), "injected panic");
-        let all = self.severities.lock().unwrap_or_else(PoisonError::into_inner);
+        let all = self.severities.lock();
         let from = usize::try_from(after.0).unwrap();
         let to = (from + limit).min(all.len());
         let positions = (from..to).map(|index| (index as u64 + 1, all[index]));
@@ -333,7 +333,7 @@ impl SingleRecordSource {
 
     /// Appends an event that applies `change` to the summary and sets the title.
     fn change(&self, change: impl FnOnce(&mut Summary), title: &'static str) {
-        let mut states = self.states.lock().unwrap();
+        let mut states = self.states.lock();
         let mut next = states.last().map_or_else(|| stored(1, Severity::Severe).summary.unwrap(), |(last, _)| *last);
         next.text_hash = u32::from(title.as_bytes()[0]);
         change(&mut next);
@@ -352,7 +352,7 @@ impl EventSource for SingleRecordSource {
     }
 
     fn events_after(&self, after: Position, limit: usize) -> Result<EventBatch, ReadError> {
-        let states = self.states.lock().unwrap();
+        let states = self.states.lock();
         let (now, title) = *states.last().unwrap();
         let from = usize::try_from(after.0).unwrap();
         let event = |(index, (state, _)): (usize, &(Summary, &str))| StoredEvent {
@@ -474,7 +474,7 @@ proptest! {
                     }
                 }
             }
-            let (now, _) = *source.states.lock().unwrap().last().unwrap();
+            let (now, _) = *source.states.lock().last().unwrap();
             let view = format!("{{\"title\":\"{title}\"}}");
             assert_eq!(has_record, now.tlp <= Tlp::Green && filter.matches(&now, view.as_bytes()));
         });

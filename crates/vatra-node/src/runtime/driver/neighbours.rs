@@ -1,7 +1,7 @@
 //! Peer management in the driver: admission, dial targets and temporary bans.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use vatra_model::{Incarnation, NodeKey};
@@ -69,7 +69,7 @@ impl Driver {
         let has_settled =
             self.neighbours.selected_during_startup && self.neighbours.started_at.elapsed() >= STARTUP_PERIOD;
         if has_settled || self.core.replica().reachable() != self.neighbours.reachable.1 {
-            let trust = self.shared.trust.read().unwrap_or_else(PoisonError::into_inner).clone();
+            let trust = self.shared.trust.read().clone();
             self.choose_peers(&trust);
         }
     }
@@ -78,7 +78,7 @@ impl Driver {
     /// peers.
     pub(super) fn trust_changed(&mut self) {
         let trust = Arc::new(self.core.replica().trust().clone());
-        *self.shared.trust.write().unwrap_or_else(PoisonError::into_inner) = trust.clone();
+        *self.shared.trust.write() = trust.clone();
         let banned = self.neighbours.bans.active();
         self.mesh.set_admission(self.neighbours.policy.admission(&trust, self.mesh.node(), banned));
         self.choose_peers(&trust);

@@ -5,7 +5,7 @@
 
 use std::ops::ControlFlow;
 use std::path::Path;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
@@ -40,7 +40,7 @@ pub(super) fn queue_commit(queue: &mut Option<Vec<Batch>>, batch: &Batch) {
 impl RedbEngine {
     pub(super) fn rewrite(&self, path: &Path) -> Result<(), EngineError> {
         let old = guarded("the database file", || self.copy_and_replace(path));
-        *self.writer.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.writer.lock() = None;
         remove_copy(path);
         let (old, since) = (old?, Instant::now());
         while Arc::strong_count(&old.readers) > 1 && since.elapsed() < READER_DRAIN_TIMEOUT {
@@ -50,8 +50,7 @@ impl RedbEngine {
     }
 
     fn copy_and_replace(&self, path: &Path) -> Result<Handle, EngineError> {
-        let (new, writer) =
-            (path.with_extension(EXTENSION), || self.writer.lock().unwrap_or_else(PoisonError::into_inner));
+        let (new, writer) = (path.with_extension(EXTENSION), || self.writer.lock());
         let file = fs::File::create_new(&new).map_err(from_io)?;
         fs::metadata(path).and_then(|old| file.set_permissions(old.permissions())).map_err(from_io)?;
         let copy = Database::builder()

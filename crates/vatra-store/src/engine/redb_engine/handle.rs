@@ -1,8 +1,9 @@
 //! Lifecycle of the database handle: sharing it with readers and reopening it after failures.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
+use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use redb::{Database, ReadableDatabase};
 
 use super::{CommitFailure, ReadView, classify, table, write};
@@ -140,16 +141,15 @@ impl RedbFile {
     }
 
     fn pending_rollback(&self) -> MutexGuard<'_, Option<Batch>> {
-        self.pending_rollback.lock().unwrap_or_else(PoisonError::into_inner)
+        self.pending_rollback.lock()
     }
 
-    // Ignore poisoning: the write lock only covers opening the file, which catches panics itself.
     fn read(&self) -> RwLockReadGuard<'_, Handle> {
-        self.handle.read().unwrap_or_else(PoisonError::into_inner)
+        self.handle.read()
     }
 
     fn write(&self) -> RwLockWriteGuard<'_, Handle> {
-        self.handle.write().unwrap_or_else(PoisonError::into_inner)
+        self.handle.write()
     }
 }
 
@@ -195,7 +195,7 @@ impl Handle {
     }
 
     fn cached_view(&self) -> MutexGuard<'_, Option<Arc<ReadView>>> {
-        self.cached_view.lock().unwrap_or_else(PoisonError::into_inner)
+        self.cached_view.lock()
     }
 
     /// Returns the database. [`RedbFile`] only hands out handles that have one.

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::fmt;
 use std::io;
-use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
+use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use redb::StorageBackend;
 
 /// Size in bytes of an overlay block, equal to redb's page size.
@@ -46,12 +46,12 @@ impl<B: StorageBackend> Overlay<B> {
 
     /// Locks the state for a whole read, so that no read is in progress once the file is closed and may change.
     fn open_state(&self) -> io::Result<RwLockReadGuard<'_, State>> {
-        let state = self.state.read().unwrap_or_else(PoisonError::into_inner);
+        let state = self.state.read();
         if state.is_closed { Err(io::Error::other("the file is closed")) } else { Ok(state) }
     }
 
     fn state_mut(&self) -> RwLockWriteGuard<'_, State> {
-        self.state.write().unwrap_or_else(PoisonError::into_inner)
+        self.state.write()
     }
 
     /// Reads from the base file, and fills the bytes past `base_len` with zeros.

@@ -1,6 +1,6 @@
 //! Fault injection for the redb engine: power failures at any write, failed fsyncs, a full disk and bit flips.
 
-use std::sync::MutexGuard;
+use parking_lot::MutexGuard;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::*;
@@ -32,7 +32,7 @@ struct FaultState {
 
 impl FaultDisk {
     fn state(&self) -> MutexGuard<'_, FaultState> {
-        self.0.lock().unwrap()
+        self.0.lock()
     }
 
     fn engine(&self) -> Result<RedbEngine, EngineError> {
