@@ -4,10 +4,11 @@
 //! its socket.
 
 use std::io::{self, BufRead, BufReader, Cursor, Read};
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::sync::{Arc};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use parking_lot::{Condvar, Mutex};
 use anyhow::{Context, bail, ensure};
 use serde_json::Value;
 use tokio::runtime::Runtime;
@@ -123,7 +124,7 @@ impl StreamSubscriber {
                 Ok(()) => "the node closed the stream".to_owned(),
                 Err(error) => format!("{error:#}"),
             };
-            lock(&shared.0).ended = Some(reason);
+            shared.0.lock().ended = Some(reason);
             shared.1.notify_all();
         })?;
         Ok(StreamSubscriber { stop, state, thread: Some(thread) })
@@ -131,39 +132,39 @@ impl StreamSubscriber {
 
     /// Pauses reading for `pause` after each event, to simulate a slow consumer.
     pub fn pause_after_each(&self, pause: Duration) {
-        lock(&self.state.0).pause = pause;
+        self.state.0.lock().pause = pause;
         self.state.1.notify_all();
     }
 
     /// Returns all buffered events.
     pub fn events(&self) -> Vec<Event> {
-        lock(&self.state.0).events.clone()
+        self.state.0.lock().events.clone()
     }
 
     /// Returns the buffered events after the first `count`.
     pub fn events_after(&self, count: usize) -> Vec<Event> {
-        lock(&self.state.0).events.get(count..).unwrap_or_default().to_vec()
+        self.state.0.lock().events.get(count..).unwrap_or_default().to_vec()
     }
 
     /// Removes and returns the buffered events.
     #[must_use]
     pub fn take_events(&self) -> Vec<Event> {
-        std::mem::take(&mut lock(&self.state.0).events)
+        std::mem::take(&mut self.state.0.lock().events)
     }
 
     /// Returns the number of buffered events.
     pub fn count(&self) -> usize {
-        lock(&self.state.0).events.len()
+        self.state.0.lock().events.len()
     }
 
     /// Returns the reason that the stream ended, or `None` if it is still open.
     pub fn ended(&self) -> Option<String> {
-        lock(&self.state.0).ended.clone()
+        self.state.0.lock().ended.clone()
     }
 
     /// Returns the most recent cursor, or `None` if no buffered event has one.
     pub fn cursor(&self) -> Option<String> {
-        let state = lock(&self.state.0);
+        let state = self.state.0.lock();
         state.events.iter().rev().find(|event| !event.cursor.is_empty()).map(|event| event.cursor.clone())
     }
 
@@ -176,7 +177,7 @@ impl StreamSubscriber {
         condition: impl Fn(&[Event]) -> bool,
     ) -> anyhow::Result<()> {
         let deadline = Instant::now() + Duration::from_secs(seconds_max);
-        let mut state = lock(&self.state.0);
+        let mut state = self.state.0.lock();
         loop {
             if condition(&state.events) {
                 return Ok(());
@@ -194,7 +195,7 @@ impl StreamSubscriber {
                     state.events.len()
                 );
             }
-            state = self.state.1.wait_timeout(state, left).unwrap_or_else(PoisonError::into_inner).0;
+            state = self.state.1.wait_timeout(state, left).0;
         }
     }
 }
@@ -255,7 +256,7 @@ fn push_event(data: &str, cursor: String, shared: &Incoming) -> anyhow::Result<(
     let body: Value = serde_json::from_str(data).with_context(|| format!("invalid event data {data:?}"))?;
     let text = |name: &str| body[name].as_str().unwrap_or_default().to_owned();
     let event = Event { at, cursor, kind: text("type"), subject: text("subject"), body };
-    let mut state = lock(&shared.0);
+    let mut state = shared.0.lock();
     ensure!(state.events.len() < EVENTS_MAX, "more than {EVENTS_MAX} events");
     state.events.push(event);
     shared.1.notify_all();
@@ -302,7 +303,7 @@ mod tests {
         for size in [1, 7, 4096] {
             let shared = Incoming::default();
             read_events(BufReader::with_capacity(size, text.as_bytes()), Format::Sse, &shared).unwrap();
-            let events = &lock(&shared.0).events;
+            let events = &shared.0.lock().events;
             assert_eq!(events.len(), 2, "chunks of {size}");
             assert_eq!((events[0].cursor.as_str(), events[0].subject.as_str()), ("s.1", "ab"));
             assert!(events[0].is_new_alert());

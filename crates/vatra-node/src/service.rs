@@ -27,9 +27,9 @@ mod status;
 mod subscriptions;
 
 use std::collections::BTreeMap;
-use std::sync::PoisonError;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc};
 
+use parking_lot::{Mutex};
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use vatra_api::{
     AlertService, Archive, ArchiveService, BundleDownload, BundleProgressSender, BundleRequest, BundleService,
@@ -376,7 +376,7 @@ impl LinkService for NodeService {
             CutTarget::All => Vec::new(),
             CutTarget::Members(members) => members,
         };
-        let trust = self.inner.shared.trust.read().unwrap_or_else(PoisonError::into_inner).clone();
+        let trust = self.inner.shared.trust.read().clone();
         for member in &members {
             let known = trust.charter().current().member(*member).is_some();
             if !known || *member == self.inner.member {

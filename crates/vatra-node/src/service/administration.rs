@@ -1,7 +1,6 @@
 //! API operations for erasures, exercises and the audit log.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::PoisonError;
 
 use vatra_api::{Caller, ErasureService, ExerciseService, QuarantineService};
 use vatra_api_types::{
@@ -190,7 +189,7 @@ impl ErasureService for NodeService {
 impl ExerciseService for NodeService {
     async fn exercises(&self, clearance: Tlp) -> Result<Vec<ExerciseStatus>, ServiceError> {
         self.read(move |inner| {
-            let listing = inner.shared.listing.read().unwrap_or_else(PoisonError::into_inner);
+            let listing = inner.shared.listing.read();
             let rows = listing.newest_first(None).filter(|row| {
                 row.summary.is_exercise
                     && row.summary.alert_kind == Some(AlertKind::Advisory)
@@ -232,14 +231,7 @@ impl NodeService {
     /// Requires the operator role if `id` is an exercise announcement, because changing the announcement controls the
     /// exercise.
     pub(super) async fn check_exercise_control(&self, caller: &Caller, id: RecordId) -> Result<(), ServiceError> {
-        let is_exercise = self
-            .inner
-            .shared
-            .listing
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .get(id)
-            .is_some_and(|row| row.summary.is_exercise);
+        let is_exercise = self.inner.shared.listing.read().get(id).is_some_and(|row| row.summary.is_exercise);
         if is_exercise
             && caller.role() < Role::Operator
             && self.exercises(caller.clearance()).await?.iter().any(|known| known.announcement == id)

@@ -1,9 +1,9 @@
 //! Record selection and revision history for the TAXII server and the feeds.
 
 use std::collections::BTreeSet;
-use std::sync::{PoisonError, RwLockReadGuard};
 
 use anyhow::Context;
+use parking_lot::RwLockReadGuard;
 use serde_json::json;
 use vatra_api::{Archive, ArchiveEntry, ArchiveQuery, ExportedRecord};
 use vatra_api_types::ServiceError;
@@ -28,7 +28,7 @@ const SETS: [&str; 5] = ["indicators", "vulnerabilities", "references", "timelin
 
 impl Archive for Inner {
     fn publisher(&self) -> Publisher {
-        let trust = self.shared.trust.read().unwrap_or_else(PoisonError::into_inner);
+        let trust = self.shared.trust.read();
         let members =
             trust.charter().current().members.iter().map(|member| (member.code, member.name.clone())).collect();
         Publisher { sender: format!("{}.{:.8}.vatra", self.name, self.store_id), members }
@@ -76,7 +76,7 @@ impl Archive for Inner {
     }
 
     fn read(&self, listed: &ArchiveEntry, clearance: Tlp) -> Result<Option<ExportedRecord>, ServiceError> {
-        let corrections = self.shared.listing.read().unwrap_or_else(PoisonError::into_inner).corrections().clone();
+        let corrections = self.shared.listing.read().corrections().clone();
         match read(&self.shared.views, &self.shared.origin_filter, listed, &corrections, clearance) {
             Ok(published) => Ok(published),
             Err(error) if disk_error(&error).is_some() => Err(store_read_error(&error)),
@@ -92,10 +92,10 @@ impl Inner {
     /// Locks the listing for reading, after applying a correction of the clock that no commit has revealed yet.
     pub(super) fn current_listing(&self) -> RwLockReadGuard<'_, Listing> {
         let lock = &self.shared.listing;
-        if lock.read().unwrap_or_else(PoisonError::into_inner).is_ahead_of(wall()) {
-            lock.write().unwrap_or_else(PoisonError::into_inner).observe_clock(wall());
+        if lock.read().is_ahead_of(wall()) {
+            lock.write().observe_clock(wall());
         }
-        lock.read().unwrap_or_else(PoisonError::into_inner)
+        lock.read()
     }
 }
 

@@ -1,7 +1,6 @@
 //! Audience operations of the API: name resolution, authorisation, previews, readdressing and per-audience statistics.
 
 use std::collections::BTreeMap;
-use std::sync::PoisonError;
 
 use vatra_api::Caller;
 use vatra_api_types::{
@@ -152,7 +151,7 @@ pub(super) fn check_clearance(caller: &Caller, tlp: Option<&Tlp>) -> Result<(), 
 /// The totals are never stored, because they would reveal the audiences to anyone who can read the disk.
 pub(super) fn totals(inner: &Inner, clearance: Tlp) -> anyhow::Result<Vec<AudienceStatus>> {
     let records: Vec<RecordId> = {
-        let listing = inner.shared.listing.read().unwrap_or_else(PoisonError::into_inner);
+        let listing = inner.shared.listing.read();
         listing
             .all()
             .filter(|row| !row.is_hidden && row.summary.is_sealed && !row.summary.is_exercise)

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::ops::Range;
-use std::sync::PoisonError;
 
 use vatra_api::{AuditClass, AuditEvent, AuditService, Caller, is_restricted};
 use vatra_api_types::ServiceError;
@@ -36,7 +35,7 @@ impl AuditService for NodeService {
     }
 
     fn summary_of(&self, record: RecordId) -> Option<Summary> {
-        self.inner.shared.listing.read().unwrap_or_else(PoisonError::into_inner).get(record).map(|row| row.summary)
+        self.inner.shared.listing.read().get(record).map(|row| row.summary)
     }
 }
 
@@ -79,7 +78,7 @@ impl NodeService {
     }
 
     fn restricted_records(&self) -> Vec<RecordId> {
-        let listing = self.inner.shared.listing.read().unwrap_or_else(PoisonError::into_inner);
+        let listing = self.inner.shared.listing.read();
         listing.all().filter(|row| is_restricted(row.summary.tlp)).map(|row| row.record).collect()
     }
 }

@@ -261,7 +261,7 @@ impl MemberFrontiers {
 
 /// Returns the active alerts within `clearance`, ordered by severity and then by recency.
 fn active_alerts(inner: &Inner, clearance: Tlp) -> Vec<ListRow> {
-    let listing = inner.shared.listing.read().unwrap_or_else(std::sync::PoisonError::into_inner);
+    let listing = inner.shared.listing.read();
     let is_active = |row: &&ListRow| {
         let summary = &row.summary;
         (summary.record_kind, summary.status) == (RecordKind::Alert, AlertStatus::Active)

@@ -1,6 +1,5 @@
 //! Auditing of changes to TLP labels and audiences, and of refused attempts at them.
 
-use std::sync::PoisonError;
 
 use vatra_api::{AuditEvent, AuditService as _, Caller};
 use vatra_api_types::{IfMatch, Receipt, ServiceError, ServiceErrorKind};
@@ -15,7 +14,7 @@ use crate::core::local::LocalOp;
 impl NodeService {
     /// Returns the current label of a record, or `None` if the record is not visible on this node.
     pub(super) fn label_of(&self, record: RecordId) -> Option<Tlp> {
-        self.inner.shared.listing.read().unwrap_or_else(PoisonError::into_inner).get(record).map(|row| row.summary.tlp)
+        self.inner.shared.listing.read().get(record).map(|row| row.summary.tlp)
     }
 
     /// Submits a patch of an alert or contact, which sets the label to `tlp` if that is given.

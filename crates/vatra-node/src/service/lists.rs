@@ -3,8 +3,9 @@
 mod grouping;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc};
 
+use parking_lot::{RwLock};
 use anyhow::Context;
 use vatra_api::{HistoryQuery, ListQuery, Page, ViewJson};
 use vatra_api_types::limits::PAGE_ITEMS_MAX;
@@ -159,7 +160,7 @@ fn for_each_match(
 ) {
     let mut before = query.before.filter(|_| !query.wants_total);
     loop {
-        let listing = listing.read().unwrap_or_else(PoisonError::into_inner);
+        let listing = listing.read();
         let mut last = None;
         for row in listing.newest_first(before).take(ROWS_PER_LOCK) {
             last = Some(row.created);
@@ -206,7 +207,7 @@ pub(super) fn view_json(item: &ListItem) -> ViewJson {
 
 /// Returns the numbers of alerts and of contacts within `clearance`.
 pub(super) fn counts(inner: &Inner, clearance: Tlp) -> (u64, u64) {
-    let listing = inner.shared.listing.read().unwrap_or_else(PoisonError::into_inner);
+    let listing = inner.shared.listing.read();
     let readable = listing.newest_first(None).filter(|row| row.summary.tlp <= clearance);
     readable.fold((0, 0), |(alerts, contacts), row| match row.summary.record_kind {
         RecordKind::Alert => (alerts + 1, contacts),
@@ -218,7 +219,7 @@ pub(super) fn counts(inner: &Inner, clearance: Tlp) -> (u64, u64) {
 /// Returns the active alerts and contacts within `clearance` in which this member is close to a section limit.
 pub(super) fn near_limit(inner: &Inner, clearance: Tlp) -> anyhow::Result<Vec<RecordId>> {
     let mut records = vatra_projection::near_limit::records(&inner.shared.views.reader.snapshot()?, inner.member)?;
-    let listing = inner.shared.listing.read().unwrap_or_else(PoisonError::into_inner);
+    let listing = inner.shared.listing.read();
     records.retain(|record| {
         listing.get(*record).map(|row| row.summary).is_some_and(|summary| {
             summary.record_kind != RecordKind::Part && summary.tlp <= clearance && !summary.status.is_terminal()

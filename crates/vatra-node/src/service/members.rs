@@ -1,7 +1,7 @@
 //! Status of members and their nodes: reachability, replication lag, forks and quarantined changes.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
@@ -19,7 +19,7 @@ const QUARANTINE_SHOWN_MAX: usize = 20;
 
 impl NodeService {
     pub(super) fn trust(&self) -> Arc<Trust> {
-        self.inner.shared.trust.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.inner.shared.trust.read().clone()
     }
 
     /// Returns the status of every member of the charter, ordered by code.

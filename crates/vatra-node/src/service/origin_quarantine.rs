@@ -1,7 +1,6 @@
 //! API operations that quarantine and release origins (ADR 0076).
 
 use std::cmp::Reverse;
-use std::sync::PoisonError;
 
 use vatra_api::Caller;
 use vatra_api_types::{QuarantinedOrigin as OriginStatus, ServiceError, ServiceErrorKind};
@@ -69,7 +68,7 @@ impl NodeService {
         let (origins, clearance) = (self.quarantined_origins(), caller.clearance());
         self.read(move |inner| {
             let mut origins = origins.clone();
-            let listing = inner.shared.listing.read().unwrap_or_else(PoisonError::into_inner);
+            let listing = inner.shared.listing.read();
             let readable = listing.all().filter(|row| !row.is_hidden && row.summary.tlp <= clearance);
             for rule in readable.filter_map(|row| applied.get(usize::from(row.withheld_by?))) {
                 let of_rule = origins.iter_mut().filter(|(origin, _)| *origin == rule.origin);

@@ -1,7 +1,6 @@
 //! Authorisation, submission and auditing of new alerts, either singly or as a group from an import.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::PoisonError;
 
 use vatra_api::{AuditEvent, AuditService as _, Caller, NewAlert, OnExisting};
 use vatra_api_types::{ExerciseStatus, IfMatch, Receipt, ServiceError, ServiceErrorKind};
@@ -127,7 +126,7 @@ impl NodeService {
             let audiences = shared.views.origins.keys.own_audiences().into_iter();
             audiences.filter(|audience| audience.exercise().is_none()).collect()
         });
-        let listing = shared.listing.read().unwrap_or_else(PoisonError::into_inner);
+        let listing = shared.listing.read();
         if audiences.is_empty() || listing.get(record_id(member, create)).is_some() {
             return Ok(());
         }

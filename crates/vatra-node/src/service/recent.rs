@@ -2,8 +2,8 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{PoisonError, RwLock};
 
+use parking_lot::RwLock;
 use vatra_model::Position;
 use vatra_stream::{EventType, StoredEvent};
 
@@ -38,7 +38,7 @@ impl RecentEvents {
 
     /// Appends durable events in stream order, evicting the oldest ones if a limit is exceeded.
     pub(crate) fn add(&self, events: Vec<StoredEvent>) {
-        let mut window = self.window.write().unwrap_or_else(PoisonError::into_inner);
+        let mut window = self.window.write();
         for event in events {
             window.bytes += event.view.len();
             window.events.push_back(event);
@@ -52,7 +52,7 @@ impl RecentEvents {
 
     /// Evicts the events up to `at` because some of them were retracted. They are read from the store from now on.
     pub(crate) fn invalidate_to(&self, at: Position) {
-        let mut window = self.window.write().unwrap_or_else(PoisonError::into_inner);
+        let mut window = self.window.write();
         let count = window.events.partition_point(|event| event.position <= at);
         let bytes = window.events.drain(..count).map(|event| event.view.len()).sum::<usize>();
         window.bytes -= bytes;
@@ -81,7 +81,7 @@ impl RecentEvents {
     /// subscriber that switches from the store to the window must not see a record regress (guarantee S6), so views are
     /// replaced by the newest one that the store may have returned.
     pub(crate) fn after(&self, after: Position, limit: usize) -> Option<Vec<StoredEvent>> {
-        let window = self.window.read().unwrap_or_else(PoisonError::into_inner);
+        let window = self.window.read();
         if after < window.after {
             return None;
         }

@@ -3,7 +3,6 @@
 use super::audiences::{call_options, check_clearance};
 use crate::core::local::LocalOp;
 use std::collections::HashMap;
-use std::sync::PoisonError;
 use vatra_api::{Caller, ContactService, ListQuery, NewContact, Page, Roster, ViewJson};
 use vatra_api_types::{IfMatch, Receipt, ServiceError, ServiceErrorKind};
 use vatra_model::RecordId;
@@ -33,7 +32,7 @@ pub(super) fn contacts(inner: &Inner, clearance: Tlp) -> anyhow::Result<Vec<Rost
 
 /// Returns the active contacts within `clearance`, for `owner` or for all members.
 pub(super) fn views(inner: &Inner, clearance: Tlp, owner: Option<MemberCode>) -> anyhow::Result<Vec<ContactView>> {
-    let listing = inner.shared.listing.read().unwrap_or_else(PoisonError::into_inner);
+    let listing = inner.shared.listing.read();
     let is_requested = |row: &&vatra_projection::listing::ListRow| {
         let summary = &row.summary;
         let is_of_owner = owner.is_none_or(|owner| summary.owner == owner);
@@ -95,7 +94,7 @@ impl ContactService for NodeService {
     }
 
     async fn roster(&self, member: MemberCode, query: ListQuery) -> Result<Roster, ServiceError> {
-        let trust = self.inner.shared.trust.read().unwrap_or_else(PoisonError::into_inner).clone();
+        let trust = self.inner.shared.trust.read().clone();
         if trust.charter().current().member(member).is_none() {
             return Err(ServiceError::new(
                 ServiceErrorKind::NotFound,

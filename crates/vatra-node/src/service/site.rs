@@ -1,6 +1,5 @@
 //! API operations on the site's Raft group: alert claims and group status.
 
-use std::sync::PoisonError;
 
 use vatra_api::ClaimRequest;
 use vatra_api_types::{Claim, ClaimedAlert, ServiceError, ServiceErrorKind, SiteGroup, SiteMember};
@@ -22,7 +21,7 @@ impl Inner {
     pub(super) fn claims(&self, clearance: Tlp) -> Vec<ClaimedAlert> {
         let now = wall();
         let claims: Vec<_> = self.shared.site.read(|state| state.claims.clone().into_iter().collect());
-        let listing = self.shared.listing.read().unwrap_or_else(PoisonError::into_inner);
+        let listing = self.shared.listing.read();
         let is_cleared = |alert: &RecordId| listing.get(*alert).is_some_and(|row| row.summary.tlp <= clearance);
         let visible = claims.into_iter().filter(|(alert, claim)| claim.is_active(now) && is_cleared(alert));
         visible.map(|(alert, claim)| ClaimedAlert { alert, claim: api_claim(claim) }).collect()

@@ -2,8 +2,9 @@
 
 use std::cmp::Reverse;
 use std::collections::VecDeque;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
+use parking_lot::RwLock;
 use tokio::sync::watch;
 use vatra_model::schema::enums::AlertStatus;
 use vatra_model::view::{ItemTag, Summary};
@@ -165,7 +166,7 @@ impl EventSource for NodeEvents {
     }
 
     fn is_removed(&self, record: RecordId) -> bool {
-        self.listing.read().unwrap_or_else(PoisonError::into_inner).get(record).is_none()
+        self.listing.read().get(record).is_none()
     }
 
     fn pruned_to(&self) -> Position {
@@ -200,7 +201,7 @@ impl EventSource for NodeEvents {
             summary.item == Some(item) && summary.status == AlertStatus::Active && !summary.is_expired
         };
         let mut rows: Vec<ListRow> = {
-            let listing = self.listing.read().unwrap_or_else(PoisonError::into_inner);
+            let listing = self.listing.read();
             listing.oldest_first(None).filter(is_wanted).copied().collect()
         };
         rows.sort_by_key(|row| Reverse(row.summary.severity));
@@ -232,7 +233,7 @@ impl EventSource for NodeEvents {
                 && is_wanted(*created, summary)
         };
         let positions: Vec<Position> = {
-            let listing = self.listing.read().unwrap_or_else(PoisonError::into_inner);
+            let listing = self.listing.read();
             listing.oldest_first(Some(after)).filter(fits).take(limit).map(|row| row.created).collect()
         };
         positions.into_iter().filter_map(|position| self.event_at(position).transpose()).collect()

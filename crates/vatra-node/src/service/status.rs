@@ -1,7 +1,6 @@
 //! The node status report: store, links, incarnations and replication lag.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::PoisonError;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use vatra_api_types::{
@@ -103,7 +102,7 @@ impl NodeService {
 
     /// Returns the status of all established links and of the links to configured peers that are down.
     pub(super) fn links(&self, replica: &ReplicaStatus) -> Vec<LinkStatus> {
-        let trust = self.inner.shared.trust.read().unwrap_or_else(PoisonError::into_inner).clone();
+        let trust = self.inner.shared.trust.read().clone();
         let live: BTreeMap<NodeKey, LinkInfo> =
             self.inner.mesh.links().into_iter().map(|link| (link.node, link)).collect();
         let greeted: BTreeSet<NodeKey> =

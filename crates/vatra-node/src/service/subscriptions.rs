@@ -1,8 +1,8 @@
 //! Named subscriptions, whose settings and cursors are kept in the site's replicated state.
 
 use std::collections::BTreeMap;
-use std::sync::{MutexGuard, PoisonError};
 
+use parking_lot::{MutexGuard};
 use vatra_api::{AuditEvent, Caller, OpenedSubscription, SubscriptionAction, SubscriptionService};
 use vatra_api_types::{NamedSubscription, ServiceError, ServiceErrorKind, SubscriptionRequest};
 use vatra_model::{Position, WallMs};
@@ -187,7 +187,7 @@ impl SubscriptionService for NodeService {
 
 impl NodeService {
     fn opened(&self) -> MutexGuard<'_, BTreeMap<String, u64>> {
-        self.inner.opened.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.opened.lock()
     }
 
     pub(super) fn find_subscription(&self, name: &str) -> Result<Subscription, ServiceError> {

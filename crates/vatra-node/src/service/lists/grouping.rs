@@ -3,8 +3,8 @@
 //! An [`ItemTag`] is specific to an owner, so every member's alert has its own row.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{PoisonError, RwLock};
 
+use parking_lot::RwLock;
 use serde_json::{Value, json};
 use vatra_api::ListQuery;
 use vatra_model::RecordKind;
@@ -51,7 +51,7 @@ pub(super) fn group_items(
     let mut groups = BTreeMap::new();
     if query.is_grouped {
         groups.extend(items.iter().filter_map(|item| Some((item.view.summary.item?, Vec::new()))));
-        collect_groups(&listing.read().unwrap_or_else(PoisonError::into_inner), query, &mut groups);
+        collect_groups(&listing.read(), query, &mut groups);
     }
     let to_row = |items: PageItem| {
         let group = items.view.summary.item.and_then(|item| groups.get(&item)).filter(|group| group.len() > 1);

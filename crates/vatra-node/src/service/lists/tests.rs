@@ -99,8 +99,7 @@ fn since_filters_by_position_or_time() {
         let query = ListQuery { since: Some(since), ..query(None, 9) };
         page(&listing, &fixture.projector.views, RecordKind::Alert, &query).expect("readable").total
     };
-    let last =
-        listing.read().expect("lock is not poisoned").newest_first(None).next().expect("listing is not empty").latest;
+    let last = listing.read().newest_first(None).next().expect("listing is not empty").latest;
     assert_eq!((total_since(Since::Position(Position(0))), total_since(Since::Position(Position(last.0 - 1)))), (5, 1));
     assert_eq!((total_since(Since::Time(begun)), total_since(Since::Time(WallMs(wall().0 + 60_000)))), (5, 0));
 }
@@ -113,7 +112,7 @@ fn label_is_rechecked_when_view_is_loaded() {
         |query: &ListQuery| page(&listing, &fixture.projector.views, RecordKind::Alert, query).expect("readable");
     assert_eq!((read(&stricter).items.len(), read(&query(None, 9)).items.len()), (0, 3));
     let snapshot = fixture.store.reader().snapshot().expect("memory");
-    let row = *listing.read().expect("lock is not poisoned").newest_first(None).next().expect("listing is not empty");
+    let row = *listing.read().newest_first(None).next().expect("listing is not empty");
     let seen = load_item(&fixture.projector.views, &snapshot, &row, &stricter).expect("readable");
     assert!(seen.is_none(), "a row selected under an earlier label must be dropped");
 }
@@ -121,8 +120,7 @@ fn label_is_rechecked_when_view_is_loaded() {
 #[test]
 fn corrupt_entry_does_not_fail_list() {
     let (mut fixture, listing) = store_with_alerts(9);
-    let corrupt =
-        listing.read().expect("lock is not poisoned").oldest_first(None).next().copied().expect("listing is not empty");
+    let corrupt = listing.read().oldest_first(None).next().copied().expect("listing is not empty");
     let snapshot = fixture.store.reader().snapshot().expect("memory");
     let row = snapshot.stream_row(corrupt.created).expect("readable").expect("stream row exists");
     drop(snapshot);
