@@ -329,3 +329,6 @@ fn follows_cancellation(message: &Message, failure: &Failure) -> bool {
 pub(crate) fn now() -> WallMs {
     WallMs(SystemTime::UNIX_EPOCH.elapsed().map_or(0, |since| u64::try_from(since.as_millis()).unwrap_or(u64::MAX)))
 }
+
+#[cfg(test)]
+mod tests;

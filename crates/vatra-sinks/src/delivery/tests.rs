@@ -1,0 +1,240 @@
+//! Retries, ordering and dead letters, against a webhook receiver on a local socket.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use http_body_util::{BodyExt, Empty};
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper::{Request, Response};
+use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+use tokio::net::TcpSocket;
+use tokio::task::JoinHandle;
+use vatra_model::schema::enums::{AlertKind, AlertStatus, Severity};
+use vatra_model::view::Summary;
+use vatra_model::{ChangeId, Class, NodeKey, RecordKind};
+use vatra_store::ReadError;
+use vatra_stream::{EventBatch, EventSource, Filter, Hub, HubConfig, Origin, Start, StoreId, StoredEvent};
+
+use super::*;
+
+const DEADLINE: Duration = Duration::from_secs(60);
+/// In a receiver's script, closes the connection without a response.
+const HANG_UP: u16 = 0;
+
+/// A stream in which position `n` creates the alert `record(n)`.
+struct Alerts(watch::Sender<Position>);
+
+fn record(number: u64) -> RecordId {
+    RecordId(u128::from(number).to_be_bytes())
+}
+
+fn origin() -> Origin {
+    Origin { member: "UA".parse().unwrap(), node: NodeKey([1; 32]) }
+}
+
+fn event(number: u64) -> StoredEvent {
+    StoredEvent {
+        position: Position(number),
+        event_type: EventType::AlertCreated,
+        record: record(number),
+        change: ChangeId(record(number).0),
+        origin: origin(),
+        made_at: WallMs(1),
+        received_at: WallMs(2),
+        is_notice: false,
+        is_void: false,
+        earlier: [None; 2],
+        summary: Some(Summary {
+            record_kind: RecordKind::Alert,
+            tlp: Tlp::Green,
+            alert_kind: Some(AlertKind::Outage),
+            severity: Severity::Minor,
+            status: AlertStatus::Active,
+            cancel_disputed: false,
+            has_conflicts: false,
+            class: Some(Class::Routine),
+            sectors: 1,
+            owner: origin().member,
+            item: None,
+            is_expired: false,
+            text_hash: 0,
+            ack_hash: 0,
+            is_sealed: false,
+            is_exercise: false,
+        }),
+        view: json!({"number": number, "tlp": "green"}).to_string().into_bytes().into(),
+    }
+}
+
+impl EventSource for Alerts {
+    fn store_id(&self) -> StoreId {
+        StoreId([7; 16])
+    }
+
+    fn pruned_to(&self) -> Position {
+        Position(0)
+    }
+
+    fn events_after(&self, after: Position, limit: usize) -> Result<EventBatch, ReadError> {
+        let end = self.0.borrow().0.min(after.0 + limit as u64);
+        Ok(EventBatch { events: (after.0 + 1..=end).map(event).collect(), end: Position(end) })
+    }
+
+    fn latest(&self, record: RecordId) -> Result<Option<StoredEvent>, ReadError> {
+        Ok(Some(event(u128::from_be_bytes(record.0).try_into().unwrap())))
+    }
+
+    fn durable(&self) -> watch::Receiver<Position> {
+        self.0.subscribe()
+    }
+}
+
+/// A request that reached the receiver.
+struct Attempt {
+    number: u64,
+    webhook_id: String,
+    at: Instant,
+}
+
+/// A sink that delivers a fixed number of alerts, and its receiver.
+struct Delivery {
+    /// The receiver's socket. It refuses connections until [`Delivery::listen`] is called.
+    socket: Option<TcpSocket>,
+    attempts: Arc<Mutex<Vec<Attempt>>>,
+    progress: watch::Receiver<Progress>,
+    sink: JoinHandle<SinkStopReason>,
+    _hub: Hub,
+}
+
+impl Delivery {
+    fn start(alerts: u64, start: &Start, report: Report) -> Delivery {
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let config = json!({
+            "kind": "webhook",
+            "url": format!("http://{}/hook", socket.local_addr().unwrap()),
+            "tlp": "green",
+            "secrets": ["whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw"],
+            "allow_private": true,
+        });
+        let sink = Sink::new(&serde_json::from_value(config).unwrap(), "ua-1").unwrap();
+        let hub = Hub::start(Arc::new(Alerts(watch::Sender::new(Position(alerts)))), origin(), HubConfig::default());
+        let subscription = hub.subscribe_sink(start, Filter::default(), Tlp::Green);
+        let (sender, progress) = watch::channel(Progress { report, ..Progress::default() });
+        let sink = tokio::spawn(async move { sink.deliver(subscription, &sender).await.unwrap_err() });
+        Delivery { socket: Some(socket), attempts: Arc::default(), progress, sink, _hub: hub }
+    }
+
+    fn with_responses(alerts: u64, script: &[u16]) -> Delivery {
+        let mut delivery = Delivery::start(alerts, &Start::Beginning, Report::default());
+        delivery.listen(script);
+        delivery
+    }
+
+    /// Starts the receiver. It responds with the statuses in `script`, and then with 200.
+    fn listen(&mut self, script: &[u16]) {
+        let listener = self.socket.take().unwrap().listen(8).unwrap();
+        let (attempts, script) = (self.attempts.clone(), Mutex::new(VecDeque::from(script.to_vec())));
+        tokio::spawn(async move {
+            let respond = |request: Request<Incoming>| async {
+                let webhook_id = request.headers()["webhook-id"].to_str().unwrap().to_owned();
+                let body = request.into_body().collect().await.unwrap().to_bytes();
+                let number = serde_json::from_slice::<Value>(&body).unwrap()["data"]["number"].as_u64().unwrap();
+                attempts.lock().push(Attempt { number, webhook_id, at: Instant::now() });
+                // `HANG_UP` is not a valid status, and hyper closes the connection if the service fails.
+                let status = script.lock().pop_front().unwrap_or(200);
+                Response::builder().status(status).body(Empty::<Bytes>::new())
+            };
+            while let Ok((stream, _)) = listener.accept().await {
+                let _ = http1::Builder::new().serve_connection(TokioIo::new(stream), service_fn(&respond)).await;
+            }
+        });
+    }
+
+    async fn wait_for(&mut self, condition: impl FnMut(&Progress) -> bool) -> Progress {
+        timeout(DEADLINE, self.progress.wait_for(condition)).await.expect("in time").expect("the sink runs").clone()
+    }
+
+    /// Returns the number of the alert in each request so far.
+    fn numbers(&self) -> Vec<u64> {
+        self.attempts.lock().iter().map(|attempt| attempt.number).collect()
+    }
+}
+
+fn dead_letters(numbers: impl Iterator<Item = u64>) -> Report {
+    let failure = Failure { since: WallMs(1), reason: "HTTP 400".to_owned(), withdrawal: None };
+    Report { failing: None, dead_letters: numbers.map(|number| (record(number), failure.clone())).collect() }
+}
+
+#[tokio::test]
+async fn accepted_events_are_sent_once_and_in_order() {
+    let mut delivery = Delivery::with_responses(3, &[200, 202, 204]);
+    let progress = delivery.wait_for(|progress| progress.position == Position(3)).await;
+    assert_eq!((delivery.numbers(), progress.delivered, progress.report), (vec![1, 2, 3], 3, Report::default()));
+}
+
+#[tokio::test]
+async fn outage_is_retried_with_backoff_and_blocks_later_events() {
+    // As many failures as would make a dead letter if they were rejections.
+    let script: [u16; REJECTIONS_MAX as usize] = [HANG_UP, 503, 502, 429];
+    let mut delivery = Delivery::with_responses(2, &script);
+    let progress = delivery.wait_for(|progress| progress.position == Position(2)).await;
+    assert_eq!(delivery.numbers(), [1, 1, 1, 1, 1, 2]);
+    assert_eq!((progress.delivered, progress.report), (2, Report::default()));
+    let attempts = delivery.attempts.lock();
+    for (pair, delay_ms) in attempts.windows(2).zip([250, 500, 1_000, 2_000]) {
+        assert!(pair[1].at - pair[0].at >= Duration::from_millis(delay_ms), "retried before {delay_ms} ms");
+        assert_eq!(pair[0].webhook_id, pair[1].webhook_id, "the receiver must be able to deduplicate");
+    }
+    assert_ne!(attempts[4].webhook_id, attempts[5].webhook_id);
+}
+
+#[tokio::test]
+async fn refused_connection_is_reported_and_retried() {
+    let mut delivery = Delivery::start(2, &Start::Beginning, Report::default());
+    let progress = delivery.wait_for(|progress| progress.report.failing.is_some()).await;
+    assert_eq!((progress.position, progress.delivered), (Position(0), 0));
+    delivery.listen(&[]);
+    let progress = delivery.wait_for(|progress| progress.position == Position(2)).await;
+    assert_eq!((delivery.numbers(), progress.report), (vec![1, 2], Report::default()));
+}
+
+#[tokio::test]
+async fn repeatedly_rejected_record_becomes_dead_letter() {
+    let mut delivery = Delivery::with_responses(2, &[400, 500, 403, 422]);
+    let progress = delivery.wait_for(|progress| progress.position == Position(2)).await;
+    assert_eq!((delivery.numbers(), progress.delivered), (vec![1, 1, 1, 1, 2], 1));
+    let letters = Vec::from_iter(progress.report.dead_letters.iter().map(|(id, failure)| (*id, &*failure.reason)));
+    assert_eq!(letters, [(record(1), "HTTP 422 Unprocessable Entity")]);
+    assert_eq!(progress.report.failing, None);
+}
+
+#[tokio::test]
+async fn dead_letters_get_one_attempt_on_resume() {
+    let mut delivery = Delivery::start(2, &Start::Now, dead_letters(1..=2));
+    delivery.listen(&[400]);
+    let progress = delivery.wait_for(|progress| progress.delivered == 1).await;
+    assert_eq!((delivery.numbers(), progress.report), (vec![1, 2], dead_letters(1..=1)));
+}
+
+#[tokio::test]
+async fn rejected_record_is_not_skipped_at_dead_letter_limit() {
+    // These records are ahead of the cursor, so they are not redelivered.
+    let full = dead_letters((100..).take(DEAD_LETTERS_MAX));
+    let mut delivery = Delivery::start(1, &Start::Beginning, full.clone());
+    delivery.listen(&[400; REJECTIONS_MAX as usize]);
+    let progress = delivery.wait_for(|progress| progress.position == Position(1)).await;
+    assert_eq!((delivery.numbers(), progress.delivered, progress.report), (vec![1; 5], 1, full));
+}
+
+#[tokio::test]
+async fn gone_stops_sink_without_retry() {
+    let mut delivery = Delivery::with_responses(2, &[410]);
+    let reason = timeout(DEADLINE, &mut delivery.sink).await.expect("in time").unwrap();
+    assert!(matches!(reason, SinkStopReason::Gone), "{reason:?}");
+    assert_eq!((delivery.numbers(), delivery.progress.borrow().position), (vec![1], Position(0)));
+}
