@@ -9,6 +9,9 @@ pub mod misp;
 pub mod stix;
 pub mod vcard;
 
+#[cfg(test)]
+mod fixtures;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;

@@ -162,3 +162,27 @@ pub fn feed(publisher: &Publisher, tlp: Tlp, updated: WallMs, next: Option<&str>
     ];
     format!("{DECLARATION}<feed xmlns=\"http://www.w3.org/2005/Atom\">\n{}{entries}</feed>\n", parts.concat())
 }
+
+#[cfg(test)]
+mod tests {
+    use insta::assert_snapshot;
+
+    use super::*;
+    use crate::export::fixtures::Fixture;
+
+    #[test]
+    fn messages_match_golden_files() {
+        assert_snapshot!("update", message(Fixture::active().publication()));
+        assert_snapshot!("cancel", message(Fixture::cancelled().publication()));
+    }
+
+    #[test]
+    fn atom_feed_matches_golden_file() {
+        let fixture = Fixture::active();
+        let entries = entry(fixture.publication(), "/feeds/cap");
+        assert_snapshot!(
+            "feed",
+            feed(&fixture.publisher, Tlp::Amber, fixture.history.modified, Some("?after=1&limit=2"), &entries)
+        );
+    }
+}

@@ -64,3 +64,23 @@ json!({"date": at, "number": number.to_string(), "summary": if number == 1 { "Is
         "vulnerabilities": Vec::from_iter(alert.vulnerabilities.iter().map(vulnerability)),
     }))
 }
+
+#[cfg(test)]
+mod tests {
+    use insta::assert_snapshot;
+
+    use super::*;
+    use crate::export::fixtures::{Fixture, pretty};
+
+    #[test]
+    fn documents_match_golden_files() {
+        assert_snapshot!("active", pretty(document(Fixture::active().publication())));
+        assert_snapshot!("cancelled", pretty(document(Fixture::cancelled().publication())));
+    }
+
+    #[test]
+    fn change_list_has_path_and_time_of_last_revision() {
+        let line = changes_csv_line(Fixture::active().publication());
+        assert_eq!(line, "\"2026/00b9f2c8be789e8c58668518f530fdac.json\",\"2026-11-24T03:00:00.000Z\"\n");
+    }
+}

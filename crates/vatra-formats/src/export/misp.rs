@@ -155,3 +155,23 @@ pub fn hashes(publication: Publication<'_>) -> String {
     }
     lines
 }
+
+#[cfg(test)]
+mod tests {
+    use insta::assert_snapshot;
+
+    use super::*;
+    use crate::export::fixtures::{Fixture, pretty};
+
+    #[test]
+    fn events_match_golden_files() {
+        assert_snapshot!("active", pretty(event(Fixture::active().publication())));
+        assert_snapshot!("cancelled", pretty(event(Fixture::cancelled().publication())));
+    }
+
+    #[test]
+    fn feed_indexes_match_golden_files() {
+        assert_snapshot!("manifest_entry", pretty(manifest_entry(Fixture::active().publication())));
+        assert_snapshot!("hashes", hashes(Fixture::active().publication()));
+    }
+}

@@ -310,3 +310,29 @@ pub fn contact(contact: &ContactView, history: &History, publisher: &Publisher) 
     objects.add("identity", "", "", fields);
     objects.list
 }
+
+#[cfg(test)]
+mod tests {
+    use insta::assert_snapshot;
+
+    use super::*;
+    use crate::export::fixtures::{self, Fixture, pretty};
+
+    #[test]
+    fn alerts_match_golden_files() {
+        assert_snapshot!("active", pretty(alert(Fixture::active().publication())));
+        assert_snapshot!("cancelled", pretty(alert(Fixture::cancelled().publication())));
+    }
+
+    #[test]
+    fn responses_and_sightings_match_golden_files() {
+        assert_snapshot!("responses", pretty(responses(Fixture::active().publication())));
+        assert_snapshot!("sightings", pretty(sightings(Fixture::active().publication())));
+    }
+
+    #[test]
+    fn contact_matches_golden_file() {
+        let Fixture { history, publisher, .. } = Fixture::active();
+        assert_snapshot!("contact", pretty(contact(&fixtures::contact(), &history, &publisher)));
+    }
+}

@@ -90,3 +90,20 @@ fn fold_line(line: &str) -> String {
     }
     folded + "\r\n"
 }
+
+#[cfg(test)]
+mod tests {
+    use insta::assert_snapshot;
+
+    use super::*;
+    use crate::export::fixtures::{Fixture, contact};
+
+    #[test]
+    fn card_matches_golden_file() {
+        let Fixture { history, publisher, .. } = Fixture::active();
+        let card = card(&contact(), &history, &publisher);
+        // The snapshot comparison ignores the kind of line ending.
+        assert!(card.split_inclusive('\n').all(|line| line.ends_with("\r\n") && line.len() <= 75 + 2), "{card:?}");
+        assert_snapshot!("card", card);
+    }
+}

@@ -1,0 +1,59 @@
+//! Records for the golden-file tests of the exporters.
+//!
+//! The golden files are in `snapshots/`. After an intended change, run the tests with `INSTA_UPDATE=always` and review
+//! the diff.
+
+use serde_json::json;
+use vatra_model::view::ContactView;
+
+use super::*;
+
+/// An alert with its history and its publisher.
+pub(super) struct Fixture {
+    pub(super) alert: AlertView,
+    pub(super) history: History,
+    pub(super) publisher: Publisher,
+}
+
+impl Fixture {
+    /// Returns an alert that uses every exported field, has text that needs escaping, and has lost one indicator in its
+    /// second revision.
+    pub(super) fn active() -> Fixture {
+        let history = History {
+            created: time("2026-11-24T02:15:00Z"),
+            modified: time("2026-11-24T03:30:00Z"),
+            revisions: vec![time("2026-11-24T02:15:01Z"), time("2026-11-24T03:00:00Z")],
+            removed: [("indicators".to_owned(), "i-0".to_owned())].into(),
+            is_expired: false,
+        };
+        let members = [("UA", "CERT-UA"), ("PL", "CERT Polska")];
+        let members = members.map(|(code, name)| (code.parse().unwrap(), name.to_owned())).into();
+        let alert = serde_json::from_str(include_str!("fixtures/alert.json")).unwrap();
+        Fixture { alert, history, publisher: Publisher { sender: "ua-1.example".to_owned(), members } }
+    }
+
+    /// Returns the same alert after a third revision that cancels it.
+    pub(super) fn cancelled() -> Fixture {
+        let mut fixture = Fixture::active();
+        fixture.alert.status = AlertStatus::Cancelled;
+        fixture.history.modified = time("2026-11-24T04:00:00Z");
+        fixture.history.revisions.push(fixture.history.modified);
+        fixture
+    }
+
+    pub(super) fn publication(&self) -> Publication<'_> {
+        Publication { alert: &self.alert, history: &self.history, publisher: &self.publisher }
+    }
+}
+
+pub(super) fn contact() -> ContactView {
+    serde_json::from_str(include_str!("fixtures/contact.json")).unwrap()
+}
+
+pub(super) fn pretty(value: impl serde::Serialize) -> String {
+    format!("{:#}", json!(value))
+}
+
+fn time(text: &str) -> WallMs {
+    serde_json::from_value(json!(text)).unwrap()
+}
