@@ -109,7 +109,7 @@ fn exercise_script_runs_and_report_scores_targets() -> Result<()> {
     let (report, page) = (report()?, std::fs::read_to_string(&page)?);
     assert_eq!([0, 1].map(|nth| &report["injects"][0]["targets"][nth]["result"]), ["missed", "met"], "{report}");
     assert_eq!((&report["not_played"], &report["injects"][1]), (&json!({"rail": "skipped"}), &json!(null)));
-    assert!(report["cuts"][0]["to"]["time"].as_u64() >= Some(299_000) && page.contains("EXERCISE Grid &lt;down&gt;"));
+    assert!(report["cuts"][0]["to"]["time"].as_u64() >= Some(299_000) && page.contains("EXERCISE Grid &#60;down&#62;"));
     assert_eq!(
         report["made"]["time"],
         vatra(&lab, UA, "exercise report lantern")?["made"]["time"],

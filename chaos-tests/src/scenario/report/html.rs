@@ -1,38 +1,71 @@
 //! Reports of a run as a self-contained HTML page and as JUnit XML.
 
-use std::fmt::Write;
-
 use anstream::adapter::strip_str;
+use askama::Template;
 
 use super::{duration_summary, headline, write_evidence, write_figures};
 use crate::scenario::timings::{Sample, StepInterval};
 use crate::scenario::verdict::{INVARIANTS, InvariantStatus, Outcome, Verdict};
 
-const STYLE: &str = "body{font:15px/1.45 system-ui,sans-serif;max-width:62rem;margin:2rem auto;padding:0 1rem;color:#1c2430}\
-h2{font-size:1.05rem;margin:1.6rem 0 .4rem}pre{white-space:pre-wrap;margin:0;font-size:13px}\
-table{border-collapse:collapse;width:100%}td{border-top:1px solid #dde2e8;padding:.2rem .6rem;vertical-align:top}\
-td:nth-child(2){white-space:nowrap}.pass{color:#17692f}.fail,.FAIL{color:#b3261e;font-weight:600}.void{color:#8a5a00}\
-.not{color:#66707d}svg text{font-size:12px;fill:#4a5461}svg line{stroke:#dde2e8}.fault{fill:#d9730d}\
-.shade{fill:#d9730d;opacity:.09}.bar{fill:#2160a8}summary{cursor:pointer;margin-top:1rem}";
 /// Left edge and width of the time axis, in SVG units.
 const LEFT: f64 = 110.0;
 const WIDTH: f64 = 870.0;
 /// Number of bars in a chart.
 const BARS: usize = 290;
 
-fn escaped(text: &str) -> String {
-    let text = strip_str(text).to_string();
-    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
+#[derive(Template)]
+#[template(path = "report.html")]
+struct Page<'a> {
+    outcome: &'a Outcome,
+    verdict: &'static str,
+    charts: [Chart; 4],
+    /// Position and value, in seconds, of each mark on the time axis.
+    ticks: Vec<(f64, u64)>,
+    figures: String,
+    timeline: String,
+    scenario: &'a str,
 }
 
-/// Returns the escaped evidence for a failed invariant, or the reason that it was not tested.
+#[derive(Template)]
+#[template(path = "junit.xml")]
+struct Junit<'a> {
+    outcome: &'a Outcome,
+    /// Name, status and details of each test case.
+    cases: Vec<(String, InvariantStatus, String)>,
+    failures: usize,
+    skipped: usize,
+}
+
+struct Chart {
+    title: &'static str,
+    height: usize,
+    /// Vertical position and text of each label to the left of the time axis.
+    labels: Vec<(usize, String)>,
+    rects: Vec<Rect>,
+}
+
+struct Rect {
+    class: &'static str,
+    x: f64,
+    y: f64,
+    width: f64,
+    height: f64,
+    title: String,
+}
+
+/// Renders a template without the terminal colours that the text reports contain.
+fn render(template: &impl Template) -> String {
+    strip_str(&template.to_string()).to_string() + "\n"
+}
+
+/// Returns the evidence for a failed invariant, or the reason that it was not tested.
 fn reason(outcome: &Outcome, id: &str) -> String {
     let mut evidence = String::new();
     write_evidence(&mut evidence, outcome, id);
-    escaped(outcome.untested.get(id).filter(|_| evidence.is_empty()).unwrap_or(&evidence))
+    outcome.untested.get(id).filter(|_| evidence.is_empty()).cloned().unwrap_or(evidence)
 }
 
-/// Renderer for SVG charts that share one time axis.
+/// Layout of charts that share one time axis.
 struct Charts<'a> {
     bands: &'a [StepInterval],
     end_ms: u64,
@@ -43,60 +76,46 @@ impl Charts<'_> {
         LEFT + WIDTH * ms.min(self.end_ms) as f64 / self.end_ms as f64
     }
 
-    fn band(&self, band: &StepInterval, class: &str, y: usize, height: usize) -> String {
-        let (x, description) = (self.x(band.from_ms), escaped(&band.description));
+    fn band(&self, band: &StepInterval, class: &'static str, y: usize, height: f64) -> Rect {
+        let x = self.x(band.from_ms);
         let width = (self.x(band.to_ms.unwrap_or(self.end_ms)) - x).max(2.0);
-        format!(
-            r#"<rect class="{class}" x="{x:.1}" y="{y}" width="{width:.1}" height="{height}"><title>{description}</title></rect>"#
-        )
+        Rect { class, x, y: y as f64, width, height, title: band.description.clone() }
     }
 
-    fn framed(&self, title: &str, height: usize, inside: &str) -> String {
-        let mut svg =
-            format!(r#"<h2>{title}</h2><svg role="img" aria-label="{title}" viewBox="0 0 1000 {}">"#, height + 20);
-        for second in (0..=self.end_ms / 1_000).step_by((self.end_ms / 10_000).max(1).next_multiple_of(5) as usize) {
-            let (x, y) = (self.x(second * 1_000), height + 15);
-            let _ = write!(svg, r#"<line x1="{x:.1}" x2="{x:.1}" y2="{height}"/>"#);
-            let _ = write!(svg, r#"<text x="{x:.1}" y="{y}" text-anchor="middle">{second} s</text>"#);
-        }
-        svg + inside + "</svg>"
+    fn ticks(&self) -> Vec<(f64, u64)> {
+        let seconds = (0..=self.end_ms / 1_000).step_by((self.end_ms / 10_000).max(1).next_multiple_of(5) as usize);
+        seconds.map(|second| (self.x(second * 1_000), second)).collect()
     }
 
-    /// Renders the timeline of the steps, with one row per verb.
-    fn steps(&self) -> String {
-        let (mut verbs, mut inside) = (Vec::new(), String::new());
+    /// Lays out the timeline of the steps, with one row per verb.
+    fn steps(&self) -> Chart {
+        let (mut labels, mut rects) = (Vec::<(usize, String)>::new(), Vec::new());
         for band in self.bands {
             let verb = band.description.split(' ').next().unwrap_or_default();
-            if !verbs.contains(&verb) {
-                let _ = write!(inside, r#"<text y="{}">{}</text>"#, verbs.len() * 18 + 12, escaped(verb));
-                verbs.push(verb);
+            let row = labels.iter().take_while(|(_, other)| other != verb).count();
+            if row == labels.len() {
+                labels.push((row * 18 + 12, verb.to_owned()));
             }
-            inside += &self.band(band, "fault", verbs.iter().take_while(|other| **other != verb).count() * 18 + 2, 12);
+            rects.push(self.band(band, "fault", row * 18 + 2, 12.0));
         }
-        self.framed("Steps", verbs.len() * 18, &inside)
+        Chart { title: "Steps", height: labels.len() * 18, labels, rects }
     }
 
     fn bar_of(&self, us: u64) -> usize {
         ((us / 1_000 * BARS as u64 / self.end_ms) as usize).min(BARS - 1)
     }
 
-    fn chart(&self, title: &str, unit: &str, bars: &[f64; BARS]) -> String {
+    fn chart(&self, title: &'static str, unit: &str, bars: &[f64; BARS]) -> Chart {
         let (top, width) = (bars.iter().copied().fold(1.0, f64::max), WIDTH / BARS as f64);
-        let mut inside = format!(r#"<text y="12">{top:.0} {unit}</text><text y="100">0</text>"#);
-        inside.extend(self.bands.iter().map(|band| self.band(band, "shade", 0, 100)));
+        let mut rects = Vec::from_iter(self.bands.iter().map(|band| self.band(band, "shade", 0, 100.0)));
         for (index, value) in bars.iter().enumerate().filter(|(_, value)| **value > 0.0) {
             let (x, height) = (LEFT + width * index as f64, (100.0 * value / top).max(1.0));
-            let _ = write!(
-                inside,
-                r#"<rect class="bar" x="{x}" y="{:.1}" width="{width}" height="{height:.1}">"#,
-                100.0 - height
-            );
-            let _ = write!(inside, "<title>{value:.0} {unit}</title></rect>");
+            rects.push(Rect { class: "bar", x, y: 100.0 - height, width, height, title: format!("{value:.0} {unit}") });
         }
-        self.framed(title, 100, &inside)
+        Chart { title, height: 100, labels: vec![(12, format!("{top:.0} {unit}")), (100, "0".to_owned())], rects }
     }
 
-    fn slowest(&self, title: &str, samples: &[Sample]) -> String {
+    fn slowest(&self, title: &'static str, samples: &[Sample]) -> Chart {
         let mut bars = [0.0_f64; BARS];
         for sample in samples {
             let bar = &mut bars[self.bar_of(sample.at_us)];
@@ -105,7 +124,7 @@ impl Charts<'_> {
         self.chart(title, "ms", &bars)
     }
 
-    fn missing(&self, deliveries: &[Sample]) -> String {
+    fn missing(&self, deliveries: &[Sample]) -> Chart {
         let mut bars = [0.0; BARS];
         for Sample { at_us, latency_us: took_us } in deliveries {
             bars[self.bar_of(*at_us)..self.bar_of(at_us + took_us)].iter_mut().for_each(|bar| *bar += 1.0);
@@ -117,45 +136,20 @@ impl Charts<'_> {
 /// Renders the HTML report. `scenario` is the TOML text that was run.
 #[must_use]
 pub fn html(outcome: &Outcome, scenario: &str) -> String {
-    let (name, verdict, timings) = (escaped(&outcome.scenario), headline(outcome.verdict), &outcome.timings);
-    let mut page = format!(r#"<!doctype html><html lang="en"><meta charset="utf-8"><title>{name}: {verdict}</title>"#);
-    let _ = write!(
-        page,
-        r#"<style>{STYLE}</style><h1>{name}: <span class="{}">{verdict}</span></h1>"#,
-        outcome.verdict.as_str()
-    );
-    let _ = write!(
-        page,
-        "<p>{}. To reproduce: <code>{}</code></p>",
-        duration_summary(outcome),
-        escaped(&outcome.reproduce)
-    );
-
+    let timings = &outcome.timings;
     let ends = timings.deliveries.iter().map(|sample| (sample.at_us + sample.latency_us) / 1_000);
     let end_ms = ends.chain(timings.steps.iter().filter_map(|band| band.to_ms)).max().unwrap_or(0) + 1_000;
-    let charts = Charts { bands: &timings.steps, end_ms };
-    page += &charts.steps();
-    page += &charts.missing(&timings.deliveries);
-    page += &charts.slowest("Maximum propagation latency, by time of write", &timings.deliveries);
-    page += &charts.slowest("Maximum write latency", &timings.writes);
-
-    page += "<h2>Invariants</h2><table>";
-    for invariant in INVARIANTS {
-        let (id, status, details) = (invariant.id, outcome.status(invariant).as_str(), reason(outcome, invariant.id));
-        let _ = write!(
-            page,
-            r#"<tr><td>{id}<td class="{status}">{status}<td>{}<td><pre>{details}</pre>"#,
-            invariant.statement
-        );
-    }
+    let layout = Charts { bands: &timings.steps, end_ms };
+    let charts = [
+        layout.steps(),
+        layout.missing(&timings.deliveries),
+        layout.slowest("Maximum propagation latency, by time of write", &timings.deliveries),
+        layout.slowest("Maximum write latency", &timings.writes),
+    ];
     let mut figures = String::new();
     write_figures(&mut figures, outcome);
-    let _ = write!(page, r#"</table><pre class="fail">{}</pre>"#, reason(outcome, "expect"));
-    let _ = write!(page, "<h2>Fault effects, measurements and limitations</h2><pre>{}</pre>", escaped(&figures));
-    for (title, text) in [("Timeline", outcome.timeline.join("\n").as_str()), ("Scenario", scenario)] {
-        let _ = write!(page, "<details><summary>{title}</summary><pre>{}</pre></details>", escaped(text));
-    }
-    page + "</html>\n"
+    let (verdict, timeline) = (headline(outcome.verdict), outcome.timeline.join("\n"));
+    render(&Page { outcome, verdict, charts, ticks: layout.ticks(), figures, timeline, scenario })
 }
 
 /// Renders the JUnit report, with one test case per invariant, one for `[expect]` and one for `[must_bite]`.
@@ -169,27 +163,12 @@ pub fn junit(outcome: &Outcome) -> String {
     let ineffective = ineffective.map(|effect| {
         format!("{}: {} {}, expected {}\n", headline(Verdict::Void), effect.counter, effect.was, effect.wanted)
     });
-    let others =
-        [("expectations", reason(outcome, "expect")), ("faults took effect", escaped(&String::from_iter(ineffective)))];
+    let others = [("expectations", reason(outcome, "expect")), ("faults took effect", String::from_iter(ineffective))];
     let others = others.map(|(name, details)| {
         (name.to_owned(), if details.is_empty() { InvariantStatus::Pass } else { InvariantStatus::Fail }, details)
     });
     let cases = Vec::from_iter(of_invariants.chain(others));
     let [failures, skipped] =
         [InvariantStatus::Fail, InvariantStatus::NotTested].map(|is| cases.iter().filter(|case| case.1 == is).count());
-    let (suite, tests, time) = (escaped(&outcome.scenario), cases.len(), outcome.wall_s);
-    let mut xml = String::from("<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n");
-    let _ = writeln!(
-        xml,
-        r#"<testsuite name="{suite}" tests="{tests}" failures="{failures}" skipped="{skipped}" time="{time:.3}">"#
-    );
-    for (name, status, details) in cases {
-        let inside = match status {
-            InvariantStatus::Pass => String::new(),
-            InvariantStatus::Fail => format!("<failure>{details}{}</failure>", escaped(&outcome.reproduce)),
-            InvariantStatus::NotTested => format!(r#"<skipped message="{details}"/>"#),
-        };
-        let _ = writeln!(xml, r#"<testcase classname="{suite}" name="{name}">{inside}</testcase>"#);
-    }
-    xml + "</testsuite>\n"
+    render(&Junit { outcome, cases, failures, skipped })
 }

@@ -1,127 +1,70 @@
 //! Renders the after-action report as one printable HTML page, without scripts or external resources.
 
-use super::report::{EventTime, Inject, Report};
+use askama::Template;
+use vatra_model::{MemberCode, WallMs};
+
+use super::report::{EventTime, Inject, Reaction, Report};
 use super::script::{ExerciseTime, Stage, codes};
 use crate::cli::tlp::labelled;
 
-fn escaped(text: &str) -> String {
-    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
+const STYLE: &str = include_str!("report.css");
+
+#[derive(Template)]
+#[template(path = "exercise_report.html")]
+struct Page<'a> {
+    report: &'a Report,
+    /// Number of targets, and how many of them were met.
+    targets: usize,
+    met: usize,
+    commands: Vec<(EventTime, String)>,
 }
 
-fn row<T: AsRef<str>>(tag: &str, cells: impl IntoIterator<Item = T>) -> String {
-    format!(
-        "<tr>{}</tr>\n",
-        String::from_iter(cells.into_iter().map(|cell| format!("<{tag}>{}</{tag}>", cell.as_ref())))
-    )
-}
-
-/// Renders a heading and a table, or an empty string if there are no rows.
-fn table(heading: &str, columns: &[&str], rows: impl Iterator<Item = Vec<String>>) -> String {
-    let rows = String::from_iter(rows.map(|cells| row("td", cells)));
-    if rows.is_empty() { rows } else { format!("{heading}<table>{}{rows}</table>\n", row("th", columns)) }
-}
-
-fn utc(at: vatra_model::WallMs) -> String {
-    format!("{:.19} UTC", at.to_string().replace('T', " "))
+/// The progress of one member at one stage of an inject.
+struct Cell<'a> {
+    /// The time at which the stage was reached, and the delay since the inject was sent.
+    reached: Option<(WallMs, ExerciseTime)>,
+    is_late: bool,
+    detail: &'a str,
 }
 
 pub(super) fn page(report: &Report) -> String {
     let Report { exercise, injects, .. } = report;
-    let verdicts = || {
-        (1..)
-            .zip(injects)
-            .flat_map(|(number, inject)| inject.targets.iter().map(move |verdict| (number, inject, verdict)))
-    };
-    let targets = verdicts().map(|(number, inject, verdict)| {
-        vec![
-            format!("<a href='#inject-{number}'>{number}. {}</a>", escaped(inject.step.as_deref().unwrap_or_default())),
-            escaped(&verdict.target.text),
-            format!("<b class='{}'>{}</b>", verdict.result, verdict.describe()),
-        ]
-    });
-    let cuts = report.cuts.iter().map(|cut| {
-        vec![
-            cut.from.time.to_string(),
-            cut.to.map_or("not reported".to_owned(), |to| to.time.to_string()),
-            escaped(&cut.message),
-        ]
-    });
-    let orders = exercise.orders.iter().map(|(at, command)| {
-        vec![utc(*at), ExerciseTime(exercise.clock(*at).0).to_string(), escaped(&command.to_string())]
-    });
-    let sections = [
-        if report.incomplete.is_empty() {
-            String::new()
-        } else {
-            format!(
-                "<p class='missed'>Responses from {} may not have reached this node yet.</p>",
-                codes(&report.incomplete)
-            )
-        },
-        timeline(report),
-        table("<h2>Targets</h2>", &["Inject", "Target", "Result"], targets),
-        table("<h2>Link cuts</h2>", &["From", "To", "Description"], cuts),
-        table(
-            "<h2>Steps not played</h2>",
-            &["Step", "State"],
-            report.not_played.iter().map(|(id, reason)| vec![escaped(id), escaped(reason)]),
-        ),
-        "<h2>Injects</h2>".to_owned(),
-        (1..).zip(injects).map(|(number, inject)| section(number, inject)).collect(),
-        table("<h2>Controller commands</h2>", &["Time", "Exercise time", "Command"], orders),
-    ];
-    format!(
-        include_str!("report.html"),
-        style = include_str!("report.css"),
-        name = escaped(&exercise.name),
-        title = escaped(&report.title),
-        tlp = report.tlp.as_str().to_uppercase(),
-        members = exercise.members,
-        controller = exercise.controller,
-        since = utc(exercise.since),
-        met = verdicts().filter(|(.., verdict)| verdict.result == "met").count(),
-        targets = verdicts().count(),
-        injects = injects.len(),
-        sections = sections.concat(),
-        node = escaped(&report.node),
-        made = utc(report.made.at)
-    )
+    let verdicts = injects.iter().flat_map(|inject| &inject.targets);
+    let commands = exercise
+        .orders
+        .iter()
+        .map(|(at, command)| (EventTime { at: *at, time: ExerciseTime(exercise.clock(*at).0) }, command.to_string()));
+    let met = verdicts.clone().filter(|verdict| verdict.result == "met").count();
+    Page { report, targets: verdicts.count(), met, commands: commands.collect() }.to_string()
 }
 
-fn section(number: usize, inject: &Inject) -> String {
-    let rows = inject.members.iter().map(|(member, reaction)| {
-        let cell = |stage| {
-            let is_late = inject.targets.iter().any(|verdict| {
+fn utc(at: &WallMs) -> String {
+    format!("{:.19} UTC", at.to_string().replace('T', " "))
+}
+
+impl Inject {
+    fn labelled_title(&self) -> String {
+        labelled(self.tlp, &self.title)
+    }
+
+    fn cells<'a>(&self, member: &MemberCode, reaction: &'a Reaction) -> [Cell<'a>; Stage::ALL.len()] {
+        Stage::ALL.map(|stage| Cell {
+            reached: reaction.stages.get(&stage).map(|reached| (reached.at, reached.time.since(self.sent.time))),
+            is_late: self.targets.iter().any(|verdict| {
                 verdict.result == "missed" && verdict.target.stage == stage && verdict.lacking.contains(member)
-            });
-            let time = reaction.stages.get(&stage).map_or("–".to_owned(), |moment| {
-                format!("<time title='{}'>+{}</time>", utc(moment.at), moment.time.since(inject.sent.time))
-            });
-            let detail = match stage {
-                Stage::Acknowledged => reaction.by.as_deref(),
-                Stage::Assessed => reaction.assessment.map(|word| word.as_str()),
-                _ => None,
-            };
-            format!(
-                "<span class='{}'>{time}</span><small>{}</small>",
-                if is_late { "missed" } else { "" },
-                escaped(detail.unwrap_or_default())
-            )
-        };
-        let comments = reaction.said.iter().map(|text| format!("<q>{}</q>", escaped(text))).collect();
-        [member.to_string()].into_iter().chain(Stage::ALL.map(cell)).chain([comments]).collect()
-    });
-    let Inject { member, severity, sent: EventTime { time, .. }, .. } = inject;
-    let (title, body) =
-        (escaped(&labelled(inject.tlp, &inject.title)), escaped(inject.body.as_deref().unwrap_or_default()));
-    let table = table("", &["Member", "Received", "Seen", "Acknowledged", "Assessed", "Comments"], rows);
-    format!(
-        "<section id='inject-{number}'><h3>{number}. {title}</h3>\n<small>From {member} at {time}, {severity} (simulated)</small>\
-         <p>{body}</p>{table}</section>\n"
-    )
+            }),
+            detail: match stage {
+                Stage::Acknowledged => reaction.by.as_deref().unwrap_or_default(),
+                Stage::Assessed => reaction.assessment.map_or("", |assessment| assessment.as_str()),
+                _ => "",
+            },
+        })
+    }
 }
 
 /// Renders an SVG timeline with one lane per member, showing its injects, its link cuts and its acknowledgement delays.
+///
+/// The result is not escaped, so it must contain only numbers, times and member codes.
 fn timeline(report: &Report) -> String {
     let event_times = report
         .injects
@@ -169,9 +112,5 @@ fn timeline(report: &Report) -> String {
             );
         }
     }
-    format!(
-        "<svg role='img' aria-label='Timeline' viewBox='0 0 950 {}'>{svg}</svg>\n\
-         <small>Circle: inject sent. Dark bar: time to acknowledgement. Grey bar: links cut.</small>\n",
-        bottom + 26
-    )
+    format!("<svg role='img' aria-label='Timeline' viewBox='0 0 950 {}'>{svg}</svg>", bottom + 26)
 }
