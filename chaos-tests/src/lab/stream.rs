@@ -4,20 +4,18 @@
 //! its socket.
 
 use std::io::{self, BufRead, BufReader, Cursor, Read};
-use std::sync::{Arc};
+use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use parking_lot::{Condvar, Mutex};
 use anyhow::{Context, bail, ensure};
+use parking_lot::{Condvar, Mutex};
 use serde_json::Value;
 use tokio::runtime::Runtime;
 use tokio::sync::Notify;
 use vatra_client::reqwest::Method;
 use vatra_client::reqwest::header::{ACCEPT, HeaderMap};
 use vatra_client::{Config, Download};
-
-use super::lock;
 
 /// Maximum number of events that a subscriber buffers.
 const EVENTS_MAX: usize = 1_000_000;
@@ -195,7 +193,7 @@ impl StreamSubscriber {
                     state.events.len()
                 );
             }
-            state = self.state.1.wait_timeout(state, left).0;
+            self.state.1.wait_for(&mut state, left);
         }
     }
 }
@@ -261,7 +259,7 @@ fn push_event(data: &str, cursor: String, shared: &Incoming) -> anyhow::Result<(
     state.events.push(event);
     shared.1.notify_all();
     let pause = state.pause;
-    drop(shared.1.wait_timeout_while(state, pause, |state| !pause.is_zero() && state.pause == pause));
+    shared.1.wait_while_for(&mut state, |state| !pause.is_zero() && state.pause == pause, pause);
     Ok(())
 }
 

@@ -14,10 +14,11 @@ use prometheus_client::registry::Registry;
 use tokio::sync::Semaphore;
 use vatra_api_types::limits::{BODY_BYTES_MAX, BULK_LARGE_GROUPS_IN_FLIGHT};
 use vatra_api_types::{Endpoint, Problem, Query, RawRequest};
+use vatra_model::pacing::Rate;
 use vatra_stream::Hub;
 
 use crate::inbox::InboxStorage;
-use crate::middleware::auth::{Authenticator, Rate, Token};
+use crate::middleware::auth::{Authenticator, Token};
 use crate::middleware::body::{check_content_encoding, check_content_length, collect_body};
 use crate::middleware::cors::AllowedOrigins;
 use crate::middleware::login_codes::LoginCodes;
@@ -107,7 +108,10 @@ impl<S: Service> Api<S> {
     pub fn new(service: S, hub: Hub, config: ApiConfig, metrics: ApiMetrics, registry: Arc<Registry>) -> Api<S> {
         let (tokens, origins) = (config.tokens, config.origins);
         let config = ApiConfig { tokens: Vec::new(), origins: Vec::new(), ..config };
-        let rate = Rate { per_second: config.token_requests_per_second, burst: config.token_requests_burst.max(1) };
+        let rate = Rate {
+            per_second: config.token_requests_per_second.into(),
+            burst: config.token_requests_burst.max(1).into(),
+        };
         let pools = Pools {
             connections: Pool::new("connections", config.connections_max),
             subscribers: Pool::new("stream subscribers", hub.subscribers_max()),

@@ -27,9 +27,9 @@ mod status;
 mod subscriptions;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc};
+use std::sync::Arc;
 
-use parking_lot::{Mutex};
+use parking_lot::Mutex;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use vatra_api::{
     AlertService, Archive, ArchiveService, BundleDownload, BundleProgressSender, BundleRequest, BundleService,

@@ -3,7 +3,7 @@
 //! Only the SHA-256 hash of each token is stored. A token has a role and a TLP clearance.
 
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
 use axum::http::header::{AUTHORIZATION, HeaderMap};
@@ -13,8 +13,9 @@ use sha2::Sha256;
 use subtle::Choice;
 use tokio::sync::watch;
 use vatra_api_types::{Problem, Role};
-use vatra_model::MemberCode;
+use vatra_model::pacing::{Rate, TokenBucket};
 use vatra_model::schema::enums::Tlp;
+use vatra_model::{MemberCode, MonoMs};
 
 use crate::service::Caller;
 use base64::Engine as _;
@@ -45,13 +46,6 @@ impl fmt::Debug for Token {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Token").field("name", &self.name).field("role", &self.role).finish_non_exhaustive()
     }
-}
-
-/// Token bucket parameters: sustained requests per second and burst size.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Rate {
-    pub(crate) per_second: u32,
-    pub(crate) burst: u32,
 }
 
 /// Rate of failed authentications, across all clients, that are rejected without delay.
@@ -89,36 +83,16 @@ struct TokenEntry {
     _token: watch::Sender<()>,
 }
 
-/// Token bucket rate limiter.
-#[derive(Debug)]
-struct TokenBucket {
-    available: f64,
-    refilled_at: Instant,
-}
-
-impl TokenBucket {
-    fn new(rate: Rate) -> TokenBucket {
-        TokenBucket { available: f64::from(rate.burst), refilled_at: Instant::now() }
-    }
-
-    /// Takes one token from the bucket, or returns the time until one is available.
-    fn try_acquire(&mut self, rate: Rate) -> Result<(), Duration> {
-        let now = Instant::now();
-        let earned = now.saturating_duration_since(self.refilled_at).as_secs_f64() * f64::from(rate.per_second);
-        self.available = (self.available + earned).min(f64::from(rate.burst));
-        self.refilled_at = now;
-        if self.available < 1.0 {
-            return Err(Duration::from_secs_f64((1.0 - self.available) / f64::from(rate.per_second.max(1))));
-        }
-        self.available -= 1.0;
-        Ok(())
-    }
+/// Returns the time for token buckets.
+fn now() -> MonoMs {
+    static START: LazyLock<Instant> = LazyLock::new(Instant::now);
+    MonoMs(START.elapsed().as_millis() as u64)
 }
 
 impl Authenticator {
     pub(crate) fn new(tokens: &[Token], rate: Rate) -> Authenticator {
-        let failures = AuthFailures { bucket: TokenBucket::new(AUTH_FAILURE_RATE), count: 0, logged_at: None };
-        let entries = tokens.iter().map(|token| Arc::new(TokenEntry::new(token, rate))).collect();
+        let failures = AuthFailures { bucket: TokenBucket::default(), count: 0, logged_at: None };
+        let entries = tokens.iter().map(|token| Arc::new(TokenEntry::new(token))).collect();
         Authenticator { entries: RwLock::new(entries), rate, failures: Mutex::new(failures) }
     }
 
@@ -127,7 +101,7 @@ impl Authenticator {
         let mut entries = self.entries.write();
         let entry = |token: &Token| match entries.iter().find(|entry| entry.is_for(token)) {
             Some(entry) => Arc::clone(entry),
-            None => Arc::new(TokenEntry::new(token, self.rate)),
+            None => Arc::new(TokenEntry::new(token)),
         };
         *entries = tokens.iter().map(entry).collect();
     }
@@ -140,7 +114,7 @@ impl Authenticator {
             tracing::warn!(requests = failures.count, "rejected requests without a valid token");
             (failures.count, failures.logged_at) = (0, Some(Instant::now()));
         }
-        failures.bucket.try_acquire(AUTH_FAILURE_RATE).map_or(AUTH_FAILURE_DELAY, |()| Duration::ZERO)
+        failures.bucket.take(now(), AUTH_FAILURE_RATE, 1).map_or(AUTH_FAILURE_DELAY, |()| Duration::ZERO)
     }
 
     /// Authenticates a request. Fails with 401 if the token is missing or unknown, and 429 if it exceeds its rate
@@ -165,7 +139,7 @@ impl Authenticator {
 }
 
 impl TokenEntry {
-    fn new(token: &Token, rate: Rate) -> TokenEntry {
+    fn new(token: &Token) -> TokenEntry {
         let (sender, receiver) = watch::channel(());
         let caller = Caller::new(&token.name, token.role, token.clearance);
         TokenEntry {
@@ -176,7 +150,7 @@ impl TokenEntry {
                 exercises: token.exercises,
                 ..caller
             },
-            bucket: Mutex::new(TokenBucket::new(rate)),
+            bucket: Mutex::default(),
             _token: sender,
         }
     }
@@ -190,7 +164,7 @@ impl TokenEntry {
     }
 
     fn check_rate(&self, rate: Rate) -> Result<(), Problem> {
-        let result = self.bucket.lock().try_acquire(rate);
+        let result = self.bucket.lock().take(now(), rate, 1);
         result.map_err(|wait| {
             let detail = format!(
                 "token {:?} exceeded its rate limit of {} requests per second",
@@ -249,7 +223,7 @@ mod tests {
         }
     }
 
-    fn authenticator(burst: u32) -> Authenticator {
+    fn authenticator(burst: u64) -> Authenticator {
         let tokens = [token("reader", "r", Role::Subscriber), token("boss", "b", Role::Admin)];
         Authenticator::new(&tokens, Rate { per_second: 1, burst })
     }

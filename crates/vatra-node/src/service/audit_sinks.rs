@@ -10,6 +10,7 @@ use anyhow::{Context, anyhow};
 use sha2::{Digest, Sha256};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
+use vatra_model::pacing::Backoff;
 use vatra_sinks::{Report, Sink, SinkConfig};
 use vatra_site::Subscription;
 use vatra_stream::Origin;
@@ -21,8 +22,8 @@ use crate::audit::Cursor;
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Maximum number of lines between two saves of the cursor. They are sent again after a crash.
 const BATCH_LINES: usize = 256;
-/// Maximum delay between attempts. The delay starts at [`POLL_INTERVAL`] and doubles after each failure.
-const BACKOFF_MAX: Duration = Duration::from_secs(30);
+/// Delay between attempts, by the number of consecutive failures.
+const BACKOFF: Backoff = Backoff { min_ms: POLL_INTERVAL.as_millis() as u64, max_ms: 30_000 };
 
 /// One audit sink on this node.
 struct Forwarder {
@@ -60,26 +61,26 @@ impl NodeService {
         };
         let (path, reader) = (cursor_path(&forwarder.dir, &forwarder.name), forwarder.reader.clone());
         let mut cursor = spawn_blocking(move || Cursor::load(&path, &reader)).await.unwrap_or_default();
-        let (mut sink, mut report, mut delay) = (None, Report::default(), POLL_INTERVAL);
+        let (mut sink, mut report, mut failures) = (None, Report::default(), 0);
         loop {
             let before = cursor.clone();
             let result = forwarder.forward_batch(&mut sink, &self.inner.name, &mut cursor).await;
             if result.is_ok() || cursor != before {
-                (report.failing, delay) = (None, POLL_INTERVAL);
+                (report.failing, failures) = (None, 0);
             }
             if let Err(error) = &result {
                 let reason = format!("{error:#}");
                 if report.record_failure(&reason) {
                     tracing::warn!(reason, "failed to forward audit log");
                 }
-                delay = (delay * 2).min(BACKOFF_MAX);
+                failures += 1;
             }
             match report.failing.clone() {
                 Some(failure) => self.inner.shared.audit.sink_failures().insert(forwarder.name.clone(), failure),
                 None => self.inner.shared.audit.sink_failures().remove(&forwarder.name),
             };
             if !matches!(result, Ok(BATCH_LINES)) {
-                sleep(delay).await;
+                sleep(BACKOFF.delay(failures)).await;
             }
         }
     }

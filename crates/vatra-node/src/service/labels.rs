@@ -1,6 +1,5 @@
 //! Auditing of changes to TLP labels and audiences, and of refused attempts at them.
 
-
 use vatra_api::{AuditEvent, AuditService as _, Caller};
 use vatra_api_types::{IfMatch, Receipt, ServiceError, ServiceErrorKind};
 use vatra_model::audience::FEDERATION;

@@ -3,10 +3,10 @@
 mod grouping;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc};
+use std::sync::Arc;
 
-use parking_lot::{RwLock};
 use anyhow::Context;
+use parking_lot::RwLock;
 use vatra_api::{HistoryQuery, ListQuery, Page, ViewJson};
 use vatra_api_types::limits::PAGE_ITEMS_MAX;
 use vatra_api_types::{ConflictWriters, ConflictingValue, HistoryItem, HistoryOp};

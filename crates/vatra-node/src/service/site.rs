@@ -1,6 +1,5 @@
 //! API operations on the site's Raft group: alert claims and group status.
 
-
 use vatra_api::ClaimRequest;
 use vatra_api_types::{Claim, ClaimedAlert, ServiceError, ServiceErrorKind, SiteGroup, SiteMember};
 use vatra_model::schema::enums::Tlp;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use parking_lot::{MutexGuard};
+use parking_lot::MutexGuard;
 use vatra_api::{AuditEvent, Caller, OpenedSubscription, SubscriptionAction, SubscriptionService};
 use vatra_api_types::{NamedSubscription, ServiceError, ServiceErrorKind, SubscriptionRequest};
 use vatra_model::{Position, WallMs};

@@ -13,6 +13,7 @@ use vatra_api_types::{
 };
 use vatra_client::blocking::wait;
 use vatra_client::{Error, LineStream};
+use vatra_model::pacing::Backoff;
 use vatra_model::view::View;
 
 use super::api::Api;
@@ -22,10 +23,8 @@ use super::print::{self, Printer};
 use super::target::Target;
 use super::tlp::labelled_record;
 
-/// Initial delay before reconnecting. The delay doubles after each attempt.
-const BACKOFF_MIN: Duration = Duration::from_millis(250);
-/// Maximum delay before reconnecting.
-const BACKOFF_MAX: Duration = Duration::from_secs(10);
+/// Delay before reconnecting.
+const BACKOFF: Backoff = Backoff { min_ms: 250, max_ms: 10_000 };
 /// Interval between acknowledgements of a named subscription.
 const ACKNOWLEDGE_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum length of a title in characters.
@@ -59,7 +58,7 @@ pub(crate) fn run(args: &TailArgs, target: &Target, out: &mut Printer) -> anyhow
     let api = target.connect()?;
     let mut tail =
         Tail { args, out, cursor: args.cursor.clone().map(CursorText), printed: 0, events: 0, last_ack: None };
-    let mut backoff = BACKOFF_MIN;
+    let mut retries = 0;
     let mut was_connected = false;
     loop {
         let seen = tail.events;
@@ -76,12 +75,12 @@ pub(crate) fn run(args: &TailArgs, target: &Target, out: &mut Printer) -> anyhow
         };
         let StreamEnd::Broken(reason) = end else { return Ok(Exit::Success) };
         if tail.events > seen {
-            backoff = BACKOFF_MIN;
+            retries = 0;
         }
         let resume_from = tail.cursor.as_ref().map_or("now; events during the interruption may be missed", |at| &at.0);
         print::note(&format!("stream from {} ended ({reason}); resuming from {resume_from}", api.url()));
-        std::thread::sleep(backoff);
-        backoff = (backoff * 2).min(BACKOFF_MAX);
+        std::thread::sleep(BACKOFF.delay(retries));
+        retries += 1;
     }
 }
 
