@@ -149,3 +149,47 @@ fn second_process_cannot_open_locked_store() -> anyhow::Result<()> {
     assert!(!outcome.stderr.contains("panicked"), "{outcome:?}");
     Ok(())
 }
+
+/// Runs only with the features of `make test`, which enables `vatra/sled` together with `planted`.
+#[test]
+#[cfg_attr(not(feature = "planted"), ignore = "needs a binary with the feature `sled`; run `make test`")]
+fn sled_nodes_converge_after_partition_kill_and_restart() -> anyhow::Result<()> {
+    let corpus = Corpus::load()?;
+    let mut lab = Lab::new(&LabConfig::of(&["UA", "LT"]))?;
+    for node in lab.nodes() {
+        let path = node.dir().join("node.toml");
+        fs::write(&path, fs::read_to_string(&path)?.replace("engine = \"redb\"", "engine = \"sled\""))?;
+    }
+    lab.start_all()?;
+    for index in 0..lab.len() {
+        assert_eq!(lab.client(index).status()?["store"]["engine"], "sled");
+    }
+    let mut ids = lab.publish(&corpus, 0, 0..10)?;
+    lab.wait_alert_count(10, SECONDS_MAX)?;
+
+    // LT holds the partition, so that it outlasts the restart of UA.
+    lab.client(1).cut(serde_json::json!("all"), 600, "drill")?;
+    lab.wait_until(SECONDS_MAX, "the partition", || Ok(lab.client(0).links_up()?.is_empty()))?;
+    ids.extend(lab.publish(&corpus, 1, 10..20)?);
+    ids.extend(lab.publish(&corpus, 0, 20..30)?);
+
+    // The last ten alerts exist only in the store of UA, so no peer can hide their loss.
+    lab.node_mut(0).kill()?;
+    lab.start(0)?;
+    lab.wait_until(SECONDS_MAX, "the recovered alerts", || Ok(lab.client(0).alert_count()? == 20))?;
+    assert_eq!(lab.client(1).alert_count()?, 20, "an alert crossed the partition");
+    ids.extend(lab.publish(&corpus, 0, 30..35)?);
+
+    lab.client(1).heal()?;
+    lab.wait_alert_count(35, SECONDS_MAX)?;
+    lab.check_everywhere(&ids)?;
+
+    let digest = lab.client(0).digest()?;
+    for index in 0..lab.len() {
+        assert_eq!(lab.node_mut(index).stop()?.0.code(), Some(0));
+        lab.cli(index).run(["fsck"])?.expect_code(0)?;
+    }
+    lab.start(1)?;
+    assert_eq!(lab.client(1).digest()?, digest, "a clean restart changed the store");
+    Ok(())
+}
