@@ -23,7 +23,7 @@ MDBOOK_VERSION := 0.5.2
 # Build dependencies. The optional packages are needed only by tests and benchmarks that create networks or run clients.
 PACKAGES := gcc libc6-dev make pkg-config
 PACKAGES_OPTIONAL := iproute2 nftables chromium chromium-driver openssl rsyslog rsyslog-gnutls libnbd-bin libfaketime e2fsprogs fuse3 \
-  tinyproxy-bin nginx
+  tinyproxy-bin nginx strace mount procps python3-venv $(if $(shell command -v npm),,npm)
 RUST_MIN := 1.90
 
 export PATH := $(TOOLS)/bin:$(PATH)
@@ -149,7 +149,10 @@ python-check: python-tools ## Check the Python client's types against the OpenAP
 	$(TOOLS)/python/bin/pip install --quiet --disable-pip-version-check --no-build-isolation --no-index --target "$$target" ./$(PYTHON_CLIENT); \
 	cd "$$target"; test -f vatra/py.typed; python3 -c 'from vatra import Site'
 
+# Test runners hide the output of tests that pass, so skipped tests list themselves in this file.
+test: export VATRA_SKIP_LOG = $(abspath $(OUT))/skipped-tests
 test: setup client-tools ## Run the full test suite.
+	@rm -f "$$VATRA_SKIP_LOG"
 	@if $(CARGO) nextest --version >/dev/null 2>&1; then \
 	  $(CARGO) nextest run --locked --workspace $(FEATURES) --no-run; \
 	  test -x $(OUT)/debug/vatra || $(CARGO) build --locked --workspace $(FEATURES) --bin vatra; \
@@ -160,6 +163,7 @@ test: setup client-tools ## Run the full test suite.
 	  test -x $(OUT)/debug/vatra || $(CARGO) build --locked --workspace $(FEATURES) --bin vatra; \
 	  exec $(CARGO) test --locked --workspace $(FEATURES); \
 	fi
+	@test ! -e "$$VATRA_SKIP_LOG" || sort -u "$$VATRA_SKIP_LOG"
 
 sim: setup ## Run the simulator: regression seeds, the scenario library and SIM_SEEDS=500 random seeds.
 	$(CARGO) build $(SIMULATOR)

@@ -1,7 +1,7 @@
 //! Runner for the Python API clients, some of which drive a browser.
 //!
-//! `make client-tools` installs their dependencies. If those or Chromium are missing, the functions here print the
-//! reason and return `None`.
+//! `make client-tools` installs their dependencies. If those or Chromium are missing, the functions here panic in CI.
+//! Elsewhere they report a skip and return `None`.
 
 use std::env;
 use std::path::{Path, PathBuf};
@@ -10,6 +10,7 @@ use std::process::Command;
 use anyhow::{Context, ensure};
 
 use crate::lab::Client;
+use crate::prerequisites::{has_file, skip_outside_ci};
 
 /// Environment variable that names the directory in which `make client-tools` installed the tools.
 const TOOLS_ENV: &str = "VATRA_CLIENT_TOOLS";
@@ -18,7 +19,7 @@ const TOOLS_ENV: &str = "VATRA_CLIENT_TOOLS";
 pub fn tools_dir() -> Option<PathBuf> {
     let dir = env::var_os(TOOLS_ENV).map(PathBuf::from).filter(|dir| dir.join("st").exists());
     if dir.is_none() {
-        eprintln!("skipped: {TOOLS_ENV} does not name a directory that contains schemathesis; run this through make");
+        skip_outside_ci(format_args!("{TOOLS_ENV} does not name a directory with schemathesis; run `make test`"));
     }
     dir
 }
@@ -34,8 +35,7 @@ pub fn scripts_dir() -> PathBuf {
 pub fn browser_command(program: &str, options: &[&str], nodes: &[&Client]) -> Option<Command> {
     let tools = tools_dir()?;
     let browser = ["chromium", "chromedriver"].map(|name| Path::new("/usr/bin").join(name));
-    if let Some(missing) = browser.iter().find(|program| !program.exists()) {
-        eprintln!("skipped: {} is missing; install the packages chromium and chromium-driver", missing.display());
+    if !browser.iter().all(|program| has_file(program)) {
         return None;
     }
     let mut command = Command::new(tools.join("python"));

@@ -48,6 +48,7 @@ pub mod lab;
 
 pub mod clients;
 pub mod corpus;
+pub mod prerequisites;
 
 pub mod bench;
 pub mod demo;

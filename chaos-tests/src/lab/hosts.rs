@@ -13,6 +13,7 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 use super::system::{Namespace, command, execute, in_new_namespaces};
 use super::{Lab, cli};
+use crate::prerequisites::{has_programs, skip_outside_ci};
 
 /// Environment variable that marks the copy of a test that runs in private namespaces.
 const ISOLATED: &str = "VATRA_LAB_ISOLATED";
@@ -31,17 +32,12 @@ pub fn isolated(programs: &[&str], test: impl FnOnce() -> anyhow::Result<()>) ->
         execute(&mut command("ip link set lo up"))?;
         return test();
     }
-    for program in ["ip", "nft"].iter().chain(programs) {
-        if execute(command("sh -c").arg(format!("command -v {program}"))).is_err() {
-            ensure!(std::env::var_os("CI").is_none(), "{program} is not installed");
-            eprintln!("skipped: {program} is not installed; run `make setup`");
-            return Ok(());
-        }
+    if !has_programs(&["ip", "nft"]) || !has_programs(programs) {
+        return Ok(());
     }
     let probe = "ip link add name v0 type veth; nft add table ip t";
     if let Err(error) = execute(in_new_namespaces(30).args(["sh", "-ec", probe])) {
-        ensure!(std::env::var_os("CI").is_none(), "network namespaces are unavailable: {error:#}");
-        eprintln!("skipped: run as root, or allow user namespaces: {error:#}");
+        skip_outside_ci(format_args!("no network namespaces; run as root, or allow user namespaces: {error:#}"));
         return Ok(());
     }
     // The test harness names each thread after its test.

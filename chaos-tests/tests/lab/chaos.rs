@@ -5,6 +5,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use chaos_tests::prerequisites::{has_programs, libfaketime, skip};
 use chaos_tests::scenario::netns::Injector;
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -12,9 +13,19 @@ use rustix::process::{Pid, Signal, kill_process};
 ///
 /// Returns `None` if this host lacks a required fault injector.
 fn scenario(dir: &Path, needs: &[Injector], steps: &str) -> Option<Command> {
-    if let Err(remedy) = [Injector::Namespaces].iter().chain(needs).try_for_each(|injector| injector.probe()) {
-        eprintln!("skipped: {remedy}");
-        return None;
+    for injector in [Injector::Namespaces].iter().chain(needs) {
+        let has_tools = match injector {
+            Injector::Namespaces => has_programs(&["ip", "nsenter", "setpriv", "unshare"]),
+            Injector::Clocks => libfaketime().is_some(),
+            Injector::Disks => has_programs(&["nbdfuse", "mkfs.ext4", "losetup"]),
+        };
+        if !has_tools {
+            return None;
+        }
+        if let Err(remedy) = injector.probe() {
+            skip(remedy);
+            return None;
+        }
     }
     let preamble = r#"
         schema = 1

@@ -1,25 +1,19 @@
 //! Wall clocks that are wrong by decades, as on a host with a dead clock battery.
 
-use std::path::Path;
-
 use anyhow::{Context, ensure};
 use chaos_tests::corpus::Corpus;
 use chaos_tests::lab::{Lab, LabConfig, Node, Topology};
+use chaos_tests::prerequisites::libfaketime;
 use serde_json::Value;
 
 const SECONDS_MAX: u64 = 30;
 
-/// Path of libfaketime, from the Debian package `faketime`.
-const FAKETIME: &str = "/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1";
-
 /// Gives `node` the fake time `clock` from its next start, or only loads libfaketime if `clock` is empty. Returns
 /// `false` if libfaketime is not installed.
 pub(crate) fn set_clock(node: &mut Node, clock: &str) -> bool {
-    if !Path::new(FAKETIME).exists() {
-        println!("skipped: {FAKETIME} not found; install the Debian package faketime");
-        return false;
-    }
-    for (name, value) in [("LD_PRELOAD", FAKETIME), ("FAKETIME", clock), ("DONT_FAKE_MONOTONIC", "1"), ("TZ", "UTC")] {
+    let Some(library) = libfaketime() else { return false };
+    let library = library.to_str().expect("the path is ASCII");
+    for (name, value) in [("LD_PRELOAD", library), ("FAKETIME", clock), ("DONT_FAKE_MONOTONIC", "1"), ("TZ", "UTC")] {
         if !value.is_empty() {
             node.set_environment(name, value);
         }

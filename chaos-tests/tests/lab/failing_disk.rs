@@ -9,6 +9,7 @@ use anyhow::{Context, ensure};
 use chaos_tests::corpus::Corpus;
 use chaos_tests::lab::{Lab, LabConfig, Start};
 use parking_lot::{Mutex, MutexGuard};
+use chaos_tests::prerequisites::{has_programs, skip};
 use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
 use serde_json::Value;
 
@@ -135,6 +136,9 @@ fn mount(arguments: &[&str]) -> anyhow::Result<()> {
 
 #[test]
 fn node_starts_on_read_only_mount_and_recovers_after_remount() -> anyhow::Result<()> {
+    if !has_programs(&["mount"]) {
+        return Ok(());
+    }
     let _guard = serialise_tests();
     let corpus = Corpus::load()?;
     let mut lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
@@ -142,7 +146,7 @@ fn node_starts_on_read_only_mount_and_recovers_after_remount() -> anyhow::Result
     let disk = match BindMount::over(lab.node(0).dir()) {
         Ok(disk) => disk,
         Err(error) => {
-            println!("skipped: cannot create a read-only mount on this host ({error:#})");
+            skip(format_args!("cannot create a read-only mount on this host ({error:#})"));
             return Ok(());
         }
     };
@@ -210,6 +214,9 @@ impl Drop for FailingCalls {
 
 #[test]
 fn fsync_failures_lose_no_acknowledged_write() -> anyhow::Result<()> {
+    if !has_programs(&["strace"]) {
+        return Ok(());
+    }
     let _guard = serialise_tests();
     let corpus = Corpus::load()?;
     let mut lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
@@ -218,7 +225,7 @@ fn fsync_failures_lose_no_acknowledged_write() -> anyhow::Result<()> {
         let failing = match FailingCalls::begin(lab.node(0).pid().context("the node is not running")?, calls) {
             Ok(failing) => failing,
             Err(error) => {
-                println!("skipped: cannot inject fsync failures on this host ({error:#})");
+                skip(format_args!("cannot inject fsync failures on this host ({error:#})"));
                 return Ok(());
             }
         };

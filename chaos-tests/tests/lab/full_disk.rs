@@ -6,6 +6,7 @@ use std::process::Command;
 use anyhow::{bail, ensure};
 use chaos_tests::corpus::Corpus;
 use chaos_tests::lab::{Lab, LabConfig, Start};
+use chaos_tests::prerequisites::{has_programs, skip};
 
 const SECONDS_MAX: u64 = 20;
 /// Initial size of the store's file system, in MiB.
@@ -49,12 +50,15 @@ fn run(program: &str, arguments: &[&str]) -> anyhow::Result<()> {
 
 #[test]
 fn full_disk_rejects_writes_and_recovers_automatically() -> anyhow::Result<()> {
+    if !has_programs(&["mount"]) {
+        return Ok(());
+    }
     let corpus = Corpus::load()?;
     let mut lab = Lab::new(&LabConfig::of(&["UA", "LT"]))?;
     let disk = match SmallDisk::mount(&lab.node(0).dir().join("store")) {
         Ok(disk) => disk,
         Err(error) => {
-            println!("skipped: cannot mount a tmpfs on this host ({error:#})");
+            skip(format_args!("cannot mount a tmpfs on this host ({error:#})"));
             return Ok(());
         }
     };

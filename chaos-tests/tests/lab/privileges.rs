@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, ensure};
 use chaos_tests::corpus::Corpus;
 use chaos_tests::lab::{CommandOutput, Lab, LabConfig};
+use chaos_tests::prerequisites::skip;
 
 /// ID of the node's user and group. No account has it, so the user has no supplementary groups.
 const USER: u32 = 61_234;
@@ -18,7 +19,7 @@ const SECRET: &str = "only-root-may-read-this";
 /// Returns `None` unless the test runs as root.
 fn lab_of_user() -> anyhow::Result<Option<Lab>> {
     if !rustix::process::geteuid().is_root() {
-        eprintln!("skipped: this test requires root");
+        skip("this test requires root");
         return Ok(None);
     }
     let mut lab = Lab::new(&LabConfig::of(&["UA", "LT"]))?;

@@ -58,17 +58,14 @@ struct Event {
     data: Vec<u8>,
 }
 
-/// Runs the child process under the recorder. Returns `None` if the recorder cannot be compiled.
-fn record_trace(dir: &Path, engine: EngineKind) -> Option<Vec<Event>> {
+/// Runs the child process under the recorder.
+fn record_trace(dir: &Path, engine: EngineKind) -> Vec<Event> {
     let source = dir.join("record.c");
     let library = dir.join("record.so");
     std::fs::write(&source, include_str!("power_cut_tests/record.c")).unwrap();
     let built =
         Command::new("cc").args(["-shared", "-fPIC", "-O1", "-o"]).args([&library, &source]).arg("-ldl").status();
-    if !built.is_ok_and(|status| status.success()) {
-        eprintln!("skipped: recording a process requires a C compiler");
-        return None;
-    }
+    assert!(built.expect("cc is installed, because Rust links with it").success(), "failed to compile the recorder");
     let watched = dir.join("watched");
     std::fs::create_dir(&watched).unwrap();
     let log = dir.join("events");
@@ -83,7 +80,7 @@ fn record_trace(dir: &Path, engine: EngineKind) -> Option<Vec<Event>> {
         .status()
         .unwrap();
     assert!(status.success());
-    Some(parse(&std::fs::read(log).unwrap(), &watched))
+    parse(&std::fs::read(log).unwrap(), &watched)
 }
 
 fn parse(mut log: &[u8], watched: &Path) -> Vec<Event> {
@@ -234,7 +231,7 @@ fn power_failure_preserves_acknowledged_commits() {
     const CUTS: usize = 80;
     for engine in engines() {
         let temp = tempfile::tempdir().unwrap();
-        let Some(events) = record_trace(temp.path(), engine) else { return };
+        let events = record_trace(temp.path(), engine);
         let syncs = events.iter().filter(|event| event.kind == b'S').count();
         assert!(syncs as u64 > COMMITS, "{engine}: only {syncs} syncs");
         let spilled = events.iter().any(|event| event.path.starts_with("store/sled/blobs"));
@@ -256,7 +253,7 @@ fn power_failure_preserves_acknowledged_commits() {
 fn ignored_fsync_is_detected() {
     for engine in engines() {
         let temp = tempfile::tempdir().unwrap();
-        let Some(events) = record_trace(temp.path(), engine) else { return };
+        let events = record_trace(temp.path(), engine);
         let mut rng = Random(0x0fed_cba9_8765_4321);
         let data = ["store/store.redb", "store/journal-a", "store/journal-b", "store/sled/db"];
         let is_sync_obeyed = |path: &Path| !data.iter().any(|data| path.starts_with(data));
