@@ -221,6 +221,28 @@ watch-check: setup ## Test the alerting rules and dashboard queries in deploy/ a
 fuzz: setup ## Fuzz the decoders. SECONDS_EACH=60 (per target), TARGET=all.
 	$(CARGO) run --locked -p chaos-tests --bin vatra-fuzz -- $(or $(TARGET),all) --seconds $(or $(SECONDS_EACH),60)
 
+# Installs the Cargo subcommand $(1) in version $(2) into TOOLS, unless it is already available.
+cargo_tool = $(CARGO) $(1) --version >/dev/null 2>&1 || { \
+  echo "installing cargo-$(1) $(2) into $(TOOLS)"; \
+  $(CARGO) install cargo-$(1) --version $(2) --locked --quiet --debug --root "$(TOOLS)"; }
+
+# Sanitizers require a nightly toolchain, and the workspace forbids unsafe code.
+FUZZ_BUILD := --sanitizer none --release
+FUZZ_LIMITS = -max_total_time=$(or $(SECONDS_EACH),60) -timeout=10 -rss_limit_mb=2048 -print_final_stats=1
+
+.PHONY: fuzz-guided fuzz-build
+fuzz-guided: fuzz-build ## Fuzz the decoders with cargo-fuzz (coverage-guided). SECONDS_EACH=60, TARGET=all.
+	@code=0; for target in $(or $(filter-out all,$(TARGET)),$$($(CARGO) fuzz list)); do \
+	  $(CARGO) fuzz run $(FUZZ_BUILD) "$$target" -- $(FUZZ_LIMITS) || code=1; \
+	done; exit $$code
+
+# Cargo keeps the versions in the copied lock file and adds libFuzzer.
+fuzz-build:
+	@$(MAKE) --no-print-directory setup PACKAGES="$(PACKAGES) g++" PACKAGES_OPTIONAL=
+	@$(call cargo_tool,fuzz,0.13.2)
+	@cp Cargo.lock fuzz/Cargo.lock
+	$(CARGO) fuzz build $(FUZZ_BUILD)
+
 check: setup ## Check formatting, lints, docs and the dependency policy without modifying files.
 	$(CARGO) fmt --all --check
 	@$(MAKE) --no-print-directory console-check python-check lints docs policy

@@ -3,7 +3,7 @@
 //! A [`Target`] asserts properties that must hold for any input: no panics, limits are enforced, and decoded values
 //! survive a round trip. The fuzzer is not coverage-guided. Instead it is structure-aware: mutated content is
 //! compressed or signed again, so that it reaches the inner checks. Inputs that failed once are kept as a regression
-//! corpus.
+//! corpus. The crate in `fuzz/` runs the same targets under libFuzzer, which is coverage-guided.
 
 mod mutate;
 mod run;

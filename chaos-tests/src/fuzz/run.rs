@@ -8,9 +8,11 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use rand::SeedableRng;
 use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
 use sha2::{Digest, Sha256};
+use vatra_model::limits::FRAME_INFLATED_BYTES_MAX;
+use vatra_model::pack::Packer;
 
 use super::mutate::mutate;
 use super::targets::Target;
@@ -86,7 +88,7 @@ pub fn fuzz(target: Target, duration: Duration, seed: u64, findings_dir: &Path) 
     let end = Instant::now() + duration;
     while Instant::now() < end && outcome.findings.len() < FINDINGS_MAX {
         let bytes = mutate(&mut rng, &corpus);
-        let bytes = target.repack(&mut rng, bytes);
+        let bytes = if target == Target::Frame { repack(&mut rng, bytes) } else { bytes };
         current.set_len(0)?;
         current.write_all_at(&bytes, 0)?;
         let begin = Instant::now();
@@ -99,6 +101,18 @@ pub fn fuzz(target: Target, duration: Duration, seed: u64, findings_dir: &Path) 
     drop(current);
     fs::remove_file(&current_path)?;
     Ok(outcome)
+}
+
+/// Recompresses three in four frames, so that they reach the checks after decompression.
+fn repack(rng: &mut StdRng, bytes: Vec<u8>) -> Vec<u8> {
+    if rng.random_range(0..4) == 0 {
+        return bytes;
+    }
+    // Mutated compressed data rarely decompresses, so mutate the plain data and compress the result.
+    match Packer::new().unpack(&bytes, FRAME_INFLATED_BYTES_MAX) {
+        Ok(plain) => Packer::new().pack(&mutate(rng, &[plain])),
+        Err(_) => Packer::new().pack(&bytes),
+    }
 }
 
 fn save_finding(findings_dir: &Path, target: Target, bytes: &[u8]) -> anyhow::Result<PathBuf> {

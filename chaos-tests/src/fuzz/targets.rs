@@ -1,11 +1,11 @@
 //! Fuzz targets: the properties that each decoder must satisfy for arbitrary input.
+//!
+//! The crate in `fuzz/` includes this file and `seeds.rs` by path, so both may use only that crate's dependencies.
 
 use std::fmt;
 use std::str::FromStr;
 use std::sync::LazyLock;
 
-use rand::RngExt;
-use rand::rngs::StdRng;
 use vatra_bundle::{BundleItem, BundleReader, ReadLimits, SignedReceipt};
 use vatra_formats::{Format, ImportDefaults, Imported, ImportedItem};
 use vatra_model::certificate::SignedCertificate;
@@ -96,20 +96,6 @@ impl Target {
             Target::Saved => vec![record_of(&[]).save(), record_of(&seeds::changes()).save()],
             Target::Sealed => seeds::sealed(),
             Target::Import => seeds::IMPORTS.iter().map(|file| file.to_vec()).collect(),
-        }
-    }
-
-    /// Recompresses three in four frame inputs, so that they reach the checks after decompression.
-    ///
-    /// Inputs of other targets are returned unchanged.
-    pub(super) fn repack(self, rng: &mut StdRng, bytes: Vec<u8>) -> Vec<u8> {
-        if self != Target::Frame || rng.random_range(0..4) == 0 {
-            return bytes;
-        }
-        // Mutated compressed data rarely decompresses, so mutate the plain data and compress the result.
-        match Packer::new().unpack(&bytes, FRAME_INFLATED_BYTES_MAX) {
-            Ok(plain) => Packer::new().pack(&super::mutate::mutate(rng, &[plain])),
-            Err(_) => Packer::new().pack(&bytes),
         }
     }
 
