@@ -243,6 +243,24 @@ fuzz-build:
 	@cp Cargo.lock fuzz/Cargo.lock
 	$(CARGO) fuzz build $(FUZZ_BUILD)
 
+# The process tests need the `vatra` binary, so their package is selected with a filter on the whole workspace.
+COVERAGE_CRATE = $(filter-out chaos-tests,$(PACKAGE))
+COVERAGE_BUILD = $(if $(COVERAGE_CRATE),-p $(PACKAGE) --all-features,--workspace $(FEATURES))
+COVERAGE_TESTS = $(if $(PACKAGE),package(=$(PACKAGE)) and )($(or $(FILTER),all()))
+
+.PHONY: coverage nextest-tool
+# A process normally writes its counters at exit, but tests end most nodes with SIGKILL. In LLVM's continuous mode (`%c`,
+# which needs relocatable counters on Linux), the counters live in a memory-mapped file and survive that.
+coverage: export LLVM_PROFILE_FILE_NAME = vatra-%4m%c.profraw
+coverage: export RUSTFLAGS += -C llvm-args=-runtime-counter-relocation
+coverage: setup nextest-tool $(if $(COVERAGE_CRATE),,client-tools) ## Measure test coverage. PACKAGE=CRATE and FILTER=NEXTEST_FILTERSET select tests.
+	@$(call cargo_tool,llvm-cov,0.8.5)
+	$(CARGO) llvm-cov nextest --locked $(COVERAGE_BUILD) -E '$(COVERAGE_TESTS)' --ignore-filename-regex chaos-tests/ --ignore-run-fail --html
+	@$(CARGO) llvm-cov report $(COVERAGE_CRATE:%=-p %) --ignore-filename-regex chaos-tests/
+
+nextest-tool:
+	@$(call cargo_tool,nextest,0.9.143)
+
 check: setup ## Check formatting, lints, docs and the dependency policy without modifying files.
 	$(CARGO) fmt --all --check
 	@$(MAKE) --no-print-directory console-check python-check lints docs policy
