@@ -24,7 +24,7 @@ MDBOOK_VERSION := 0.5.2
 PACKAGES := gcc libc6-dev make pkg-config
 PACKAGES_OPTIONAL := iproute2 nftables chromium chromium-driver openssl rsyslog rsyslog-gnutls libnbd-bin libfaketime e2fsprogs fuse3 \
   tinyproxy-bin nginx strace mount procps python3-venv $(if $(shell command -v npm),,npm)
-RUST_MIN := 1.90
+RUST_MIN := $(shell sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
 
 export PATH := $(TOOLS)/bin:$(PATH)
 # Third-party Python clients used to test the API.
@@ -260,6 +260,45 @@ coverage: setup nextest-tool $(if $(COVERAGE_CRATE),,client-tools) ## Measure te
 
 nextest-tool:
 	@$(call cargo_tool,nextest,0.9.143)
+
+ACTIONLINT_VERSION := 1.7.12
+# Number of seeds that `sim-nightly` runs. Each day since the Unix epoch has its own range.
+SIM_SEEDS_NIGHTLY ?= 5000
+
+.PHONY: msrv sim-nightly workflows rust-components release-check release-draft
+# Optimising build scripts and macros would only slow down a check.
+msrv: ## Check that the workspace compiles with the minimum Rust version in Cargo.toml.
+	@$(MAKE) --no-print-directory setup PACKAGES_OPTIONAL=
+	@with=(); if [[ "$$(rustc --version)" != "rustc $(RUST_MIN)."* ]]; then with=(rustup run --install $(RUST_MIN)); fi; \
+	"$${with[@]}" rustc --version; \
+	"$${with[@]}" cargo check --locked --workspace --all-targets $(FEATURES) --target-dir $(OUT)/msrv \
+	  --config 'profile.dev.package."*".opt-level=0'
+
+sim-nightly: ## Run 5,000 simulator seeds that depend on the date, with the optimised build.
+	@first=$$(($$(date +%s) / 86400 * $(SIM_SEEDS_NIGHTLY))); last=$$((first + $(SIM_SEEDS_NIGHTLY))); \
+	echo "seeds $$first..$$last"; \
+	$(MAKE) --no-print-directory sim-builds SIM_SEEDS=$$first SIM_SEEDS_OPTIMISED=$$last
+
+workflows: ## Validate the GitHub workflows with actionlint.
+	@command -v actionlint >/dev/null || { \
+	  command -v go >/dev/null || { echo "actionlint not found; install it, or install Go to build it" >&2; exit 1; }; \
+	  GOBIN="$(TOOLS)/bin" go install github.com/rhysd/actionlint/cmd/actionlint@v$(ACTIONLINT_VERSION); }
+	actionlint .github/workflows/*.yml
+
+# The Rust container image omits these components.
+rust-components:
+	rustup component add clippy rustfmt
+
+# Checks that TAG names the version in Cargo.toml, and that the changelog has a section for it.
+release-check:
+	@version="$$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml)"; \
+	test "$${TAG:-}" = "v$$version" || { echo "TAG must be v$$version, the version in Cargo.toml" >&2; exit 1; }; \
+	grep -qF "## [$$version]" CHANGELOG.md || { echo "CHANGELOG.md has no section \"## [$$version]\"" >&2; exit 1; }
+
+# Uploads dist/ as a draft release of TAG, with the GitHub CLI.
+release-draft: release-check
+	cd dist && sha256sum -c SHA256SUMS
+	gh release create "$$TAG" --draft --verify-tag --title "Vatra $${TAG#v}" --notes "See CHANGELOG.md for the changes." dist/*
 
 check: setup ## Check formatting, lints, docs and the dependency policy without modifying files.
 	$(CARGO) fmt --all --check

@@ -1,0 +1,60 @@
+# Builds a draft release for a version tag. A maintainer signs and publishes it; see docs/internals/releasing.md.
+name: Release
+
+on:
+  push:
+    tags: ["v*"]
+
+permissions:
+  contents: read
+
+env:
+  TAG: ${{ github.ref_name }}
+
+jobs:
+  ci:
+    uses: ./.github/workflows/ci.yml
+
+  advisories:
+    uses: ./.github/workflows/advisories.yml
+
+  build:
+    name: Build the package and the image
+    runs-on: ubuntu-24.04
+    container: rust:1.95-bookworm
+    # The version contains the commit, and Git refuses to read a checkout that another user owns.
+    env:
+      GIT_CONFIG_COUNT: "1"
+      GIT_CONFIG_KEY_0: safe.directory
+      GIT_CONFIG_VALUE_0: "*"
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: make release-check image PACKAGES_OPTIONAL=
+      - uses: actions/upload-artifact@v4
+        with:
+          name: dist
+          path: dist/
+          if-no-files-found: error
+
+  # The only job with write access. It compiles nothing, so no dependency's code runs with that token.
+  draft:
+    name: Create the draft release
+    needs: [ci, advisories, build]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 10
+    permissions:
+      contents: write
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/download-artifact@v5
+        with:
+          name: dist
+          path: dist/
+      - run: make release-draft
+        env:
+          GH_TOKEN: ${{ github.token }}
