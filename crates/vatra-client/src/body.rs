@@ -130,6 +130,10 @@ impl<T> LineStream<T> {
         }
     }
 
+    pub(crate) fn url(&self) -> &str {
+        &self.download.url
+    }
+
     /// Returns the line of the last value as it was received, including its newline.
     #[must_use]
     pub fn last_line(&self) -> &[u8] {

@@ -51,7 +51,7 @@ pub struct Client {
     http: reqwest::Client,
     /// Base URLs, without a trailing slash.
     nodes: Arc<[String]>,
-    /// Index of the node that is tried first, modulo their number.
+    /// Index of the node that is tried first.
     current: Arc<AtomicUsize>,
     authorization: Option<HeaderValue>,
 }
@@ -109,7 +109,7 @@ impl Client {
     /// Returns the base URL of the node that the next request goes to.
     #[must_use]
     pub fn url(&self) -> &str {
-        &self.nodes[self.current.load(Ordering::Relaxed) % self.nodes.len()]
+        &self.nodes[self.current.load(Ordering::Relaxed)]
     }
 
     /// Sends a request whose response is one JSON document.
@@ -145,14 +145,16 @@ impl Client {
     /// turn, for up to one minute.
     ///
     /// # Errors
-    /// Returns the first error that is not [transient](Error::is_transient), or the last one.
+    /// Fails if a node rejects the alert, if every node is misconfigured, or if none has stored it in time.
     pub async fn publish(&self, key: &str, alert: AlertDraft) -> Result<Receipt, Error> {
         let key = Some(IdempotencyKey(key.to_owned()));
         let request = encode(&CreateAlert { key, preview: false, republish: false, body: alert })?;
-        let started = Instant::now();
+        let (started, mut faults) = (Instant::now(), 0);
         loop {
             match async { self.execute(request.clone()).await?.json().await }.await {
-                Err(error) if error.is_transient() && started.elapsed() < PUBLISH_TIMEOUT => sleep(RETRY_DELAY).await,
+                Err(error) if self.should_retry(&error, &mut faults) && started.elapsed() < PUBLISH_TIMEOUT => {
+                    sleep(RETRY_DELAY).await
+                }
                 result => return result,
             }
         }
@@ -206,34 +208,61 @@ impl Client {
         headers: HeaderMap,
         body: Body,
     ) -> Result<Download, Error> {
-        let (url, mut all) = (self.url(), HeaderMap::new());
+        self.request_to(self.url(), method, target, headers, body).await
+    }
+
+    async fn request_to(
+        &self,
+        url: &str,
+        method: Method,
+        target: &str,
+        headers: HeaderMap,
+        body: Body,
+    ) -> Result<Download, Error> {
+        let mut all = HeaderMap::new();
         all.extend(self.authorization.clone().map(|token| (AUTHORIZATION, token)));
         all.extend(headers);
         let response = self.http.request(method, format!("{url}{target}")).headers(all).body(body).send().await;
         Ok(Download::new(url, response.map_err(|error| Error::from_transport(url, &error))?))
     }
 
-    /// Makes the next node the current one.
-    pub(crate) fn fail_over(&self) {
-        self.current.fetch_add(1, Ordering::Relaxed);
+    /// Makes the next node the current one, unless another request has already moved away from the node at `failed`.
+    pub(crate) fn fail_over(&self, failed: &str) {
+        let next = |index: usize| (self.nodes[index] == failed).then_some((index + 1) % self.nodes.len());
+        let _ = self.current.fetch_update(Ordering::Relaxed, Ordering::Relaxed, next);
+    }
+
+    /// Returns a client for only the node at `url`.
+    pub(crate) fn only(&self, url: &str) -> Client {
+        Client { nodes: [url.to_owned()].into(), current: Arc::default(), ..self.clone() }
+    }
+
+    /// Returns whether a request that is safe to repeat should be sent again after `error`.
+    ///
+    /// A misconfigured node is skipped until `faults`, which counts such errors, has reached the number of nodes.
+    pub(crate) fn should_retry(&self, error: &Error, faults: &mut usize) -> bool {
+        let (Error::Tls { url, .. } | Error::Unexpected { url, .. }) = error else { return error.is_transient() };
+        self.fail_over(url);
+        *faults += 1;
+        *faults < self.nodes.len()
     }
 
     async fn execute(&self, request: RawRequest) -> Result<Download, Error> {
-        let mut retries = if request.route.method.is_safe() { self.nodes.len() - 1 } else { 0 };
+        let (mut retries, mut faults) = (if request.route.method.is_safe() { self.nodes.len() - 1 } else { 0 }, 0);
         loop {
             match self.attempt(&request, request.body.clone().into()).await {
-                Err(error) if error.is_transient() && retries > 0 => retries -= 1,
+                Err(error) if self.should_retry(&error, &mut faults) && retries > 0 => retries -= 1,
                 result => return result,
             }
         }
     }
 
     async fn attempt(&self, request: &RawRequest, body: Body) -> Result<Download, Error> {
-        let (method, target) = (request.route.method.clone(), request.target());
+        let (url, method, headers) = (self.url(), request.route.method.clone(), request.headers.clone());
         let result =
-            async { self.request(method, &target, request.headers.clone(), body).await?.checked().await }.await;
+            async { self.request_to(url, method, &request.target(), headers, body).await?.checked().await }.await;
         if result.as_ref().is_err_and(Error::is_transient) {
-            self.fail_over();
+            self.fail_over(url);
         }
         result
     }
@@ -247,7 +276,7 @@ impl Client {
     ) -> Result<LineStream<T>, Error> {
         let mut request = encode(request)?;
         request.headers.extend([(CONTENT_TYPE, HeaderValue::from_static(media_type)), (CONTENT_LENGTH, bytes.into())]);
-        let same_node = Client { nodes: [self.url().to_owned()].into(), current: Arc::default(), ..self.clone() };
+        let same_node = self.only(self.url());
         match self.attempt(&request, body).await {
             // A node that refuses an upload closes the connection, and the failed write can hide its response. Without a
             // body, the request has no effect and the response arrives.
@@ -284,6 +313,24 @@ fn default_tls(is_used: bool) -> ClientConfig {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn concurrent_failures_of_one_node_move_to_next_node_once() {
+        let client = Client::new(&["http://a", "http://b"], "t0ken").expect("valid addresses");
+        client.fail_over("http://a");
+        client.fail_over("http://a");
+        assert_eq!(client.url(), "http://b");
+    }
+
+    #[test]
+    fn misconfigured_nodes_are_skipped_until_all_have_failed() {
+        let (client, mut faults) = (Client::new(&["http://a", "http://b"], "t0ken").expect("valid addresses"), 0);
+        let mut fail = || {
+            let error = Error::Tls { url: client.url().to_owned(), reason: rustls::Error::DecryptError };
+            (client.should_retry(&error, &mut faults), client.url())
+        };
+        assert_eq!([fail(), fail()], [(true, "http://b"), (false, "http://a")]);
+    }
 
     #[test]
     fn invalid_addresses_and_tokens_are_rejected_and_token_is_not_displayed() {

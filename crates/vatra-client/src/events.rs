@@ -14,13 +14,15 @@ use crate::{Client, Error, LineStream};
 #[derive(Debug)]
 pub struct Events {
     client: Client,
+    /// Client for the node that sent the last event. No other node accepts its cursor in an acknowledgement.
+    source: Client,
     query: StreamParameters,
     stream: Option<LineStream<Event>>,
 }
 
 impl Events {
     pub(crate) fn new(client: Client, query: StreamParameters) -> Events {
-        Events { client, query, stream: None }
+        Events { source: client.only(client.url()), client, query, stream: None }
     }
 
     /// Waits for the next event other than a checkpoint, reconnecting indefinitely. This method is cancel safe.
@@ -31,10 +33,11 @@ impl Events {
     /// # Errors
     /// Fails if retrying would not help, for example because the token or a parameter is invalid.
     pub async fn next(&mut self) -> Result<Event, Error> {
+        let mut faults = 0;
         loop {
             match self.try_next().await {
                 Ok(event) if event.r#type == "vatra.checkpoint" => {}
-                Err(error) if error.is_transient() => sleep(RETRY_DELAY).await,
+                Err(error) if self.client.should_retry(&error, &mut faults) => sleep(RETRY_DELAY).await,
                 result => return result,
             }
         }
@@ -52,13 +55,14 @@ impl Events {
         let error = match stream.next().await {
             Ok(Some(event)) => {
                 self.query.last_event_id = Some(LastEventId(event.cursor.0.clone()));
+                if self.source.url() != stream.url() {
+                    self.source = self.client.only(stream.url());
+                }
                 return Ok(event);
             }
-            Ok(None) => {
-                Error::Unreachable { url: self.client.url().to_owned(), reason: "the stream was closed".to_owned() }
-            }
+            Ok(None) => Error::Unreachable { url: stream.url().to_owned(), reason: "the stream was closed".to_owned() },
             Err(error) => {
-                self.client.fail_over();
+                self.client.fail_over(stream.url());
                 error
             }
         };
@@ -82,7 +86,7 @@ impl Events {
     pub async fn acknowledge(&self, event: &Event) -> Result<bool, Error> {
         let name = self.query.name.clone();
         let name = name.ok_or_else(|| Error::Usage("only a named subscription can be acknowledged".to_owned()))?;
-        match self.client.send(AcknowledgeStream { name, body: AcknowledgeBody { cursor: event.cursor.clone() } }).await
+        match self.source.send(AcknowledgeStream { name, body: AcknowledgeBody { cursor: event.cursor.clone() } }).await
         {
             Ok(_) => Ok(true),
             // Status 409 means that another node issued the cursor.
