@@ -168,6 +168,12 @@ pub(crate) fn patch(
     for (field, key) in remove {
         deltas.entry(field).or_default().remove.push(key);
     }
+    // The node would read a delta as translations into the languages `add` and `remove`.
+    if deltas.contains_key("translations") {
+        return Err(usage(
+            r#"translations is not a set; to remove one, patch it to null: {"translations": {"uk": null}}"#,
+        ));
+    }
     for (field, delta) in deltas {
         if fields.insert(field.to_owned(), serde_json::to_value(delta)?).is_some() {
             return Err(usage(format!("cannot both replace {field} and modify it with --add or --remove")));
@@ -230,6 +236,7 @@ mod tests {
         assert!(patch(fields(), &["countries".into()], &[], &[]).is_err());
         assert!(patch(fields(), &[], &[("countries".into(), json!("LT"))], &[]).is_err());
         assert!(patch(Map::new(), &[], &[], &[]).is_err());
+        assert!(patch(Map::new(), &[], &[], &[("translations".into(), "uk".into())]).is_err());
         assert!(field_key("x=").is_err() && pair("=x").is_err() && pair("x").is_err() && pair("x={").is_err());
     }
 }

@@ -186,6 +186,7 @@ fn format_event(event: &Event) -> String {
             let name = labelled_record(contact.tlp, contact.audience.as_ref(), &(cause + &contact.name));
             (None, contact.owner.as_str(), name)
         }
+        EventData::Other(_) => (None, "-", cause + "cannot be displayed by this version; use --json"),
         // An event for a record that the reader can no longer see contains only the ID.
         _ => (None, "-", cause + "no longer visible"),
     };

@@ -36,7 +36,9 @@ fn alert(byte: u8, changes: Value) -> Value {
         "sectors": ["energy"], "issued_at": time, "modified_at": time, "received_at": time, "indicators_total": 0,
         "cancel_disputed": false, "newer_than_node": false, "version": [],
     });
-    alert.as_object_mut().unwrap().extend(changes.as_object().unwrap().clone());
+    for (name, value) in changes.as_object().into_iter().flatten() {
+        alert[name] = value.clone();
+    }
     alert
 }
 
@@ -45,7 +47,7 @@ fn receipt() -> Value {
 }
 
 fn status() -> Value {
-    serde_json::from_str(include_str!("status.json")).unwrap()
+    serde_json::from_str(include_str!("status.json")).expect("the file is valid JSON")
 }
 
 fn problem(status: u16, detail: &str) -> Value {
@@ -55,7 +57,7 @@ fn problem(status: u16, detail: &str) -> Value {
 /// Asserts that `body` has the fields of `expected`, and that its other fields are null or empty.
 #[track_caller]
 fn assert_body(body: &[u8], expected: &Value) {
-    let mut sent = if body.is_empty() { Value::Null } else { serde_json::from_slice(body).unwrap() };
+    let mut sent = if body.is_empty() { Value::Null } else { serde_json::from_slice(body).expect("the body is JSON") };
     if let Some(fields) = sent.as_object_mut() {
         let unset = [Value::Null, json!([]), json!({})];
         fields.retain(|name, value| expected.get(name).is_some() || !unset.contains(value));
@@ -295,6 +297,7 @@ fn import_watch_retries_only_temporary_failures() {
 fn response_to(method: &str, path: &str) -> Value {
     match (method, &path.split('/').skip(3).collect::<Vec<_>>()[..]) {
         (_, ["status"]) => status(),
+        (_, ["audiences"]) => json!({"items": []}),
         (_, ["links", "cut"]) => json!({"members": ["LT", "PL"], "seconds": 30, "reason": "drill"}),
         (_, ["links", "heal"]) => json!({"healed": 1}),
         (_, ["alerts", id, "reach"]) => json!({"id": id, "members": []}),
@@ -345,7 +348,7 @@ fn commands_use_expected_api_routes() {
 
 #[test]
 fn dir_option_supplies_api_address_and_token() {
-    let node = FakeNode::start(|_| FakeResponse::json(200, &status()));
+    let node = FakeNode::start(|request| FakeResponse::json(200, &response_to(&request.method, &request.path)));
     let home = tempfile::tempdir().unwrap();
     let dir = home.path().join("lab");
     let created = Command::new(env!("CARGO_BIN_EXE_vatra"))
