@@ -27,7 +27,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("vatra-transport", &["vatra-model"]),
     ("vatra-site", &["vatra-model"]),
     ("vatra-api-types", &["vatra-model"]),
-    ("vatra-sinks", &["vatra-model", "vatra-api-types", "vatra-stream"]),
+    ("vatra-sinks", &["vatra-model", "vatra-api-types", "vatra-stream", "vatra-store"]),
     ("vatra-client", &["vatra-model", "vatra-api-types"]),
     ("vatra-api", &["vatra-model", "vatra-api-types", "vatra-sinks", "vatra-formats", "vatra-stream", "vatra-store"]),
     (

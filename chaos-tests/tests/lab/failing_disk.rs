@@ -8,8 +8,8 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use chaos_tests::corpus::Corpus;
 use chaos_tests::lab::{Lab, LabConfig, Start};
-use parking_lot::{Mutex, MutexGuard};
 use chaos_tests::prerequisites::{has_programs, skip};
+use parking_lot::{Mutex, MutexGuard};
 use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
 use serde_json::Value;
 

@@ -27,7 +27,7 @@ macro_rules! json_bodies {
             }
 
             fn decode(_: &'static str, request: &mut RawRequest) -> Result<$body, Problem> {
-                Ok($parse(&$presence(request)?)?)
+                $parse(&$presence(request)?).map_err(Into::into)
             }
         }
     )+};

@@ -172,6 +172,10 @@ impl SubscriptionName {
     /// Fails unless it has 1 to [`SUBSCRIPTION_NAME_BYTES_MAX`] letters, digits, hyphens, underscores or dots.
     pub fn checked(self) -> Result<String, Problem> {
         let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+        // HTTP clients remove these segments from a path.
+        if matches!(self.0.as_str(), "." | "..") {
+            return Err(Problem::parameter("name", "subscription name must not be . or .."));
+        }
         if (1..=SUBSCRIPTION_NAME_BYTES_MAX).contains(&self.0.len()) && self.0.bytes().all(is_plain) {
             return Ok(self.0);
         }

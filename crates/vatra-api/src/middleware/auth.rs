@@ -172,7 +172,7 @@ impl TokenEntry {
             );
             let status = axum::http::StatusCode::TOO_MANY_REQUESTS;
             Problem::new(status, "too-many-requests", "Too many requests", detail)
-                .with_limit(u64::from(rate.per_second))
+                .with_limit(rate.per_second)
                 .with_retry_after(wait.as_secs() + 1)
         })
     }
