@@ -179,4 +179,5 @@ macro_rules! field_name {
     };
 }
 
-pub(crate) use {field_name, routes};
+pub(crate) use field_name;
+pub(crate) use routes;

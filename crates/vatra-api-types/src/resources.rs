@@ -20,8 +20,6 @@ mod sinks;
 mod status;
 mod subscriptions;
 
-use crate::Problem;
-use crate::limits::REASON_CHARS_MAX;
 pub use audiences::*;
 pub use bundles::*;
 pub use claims::*;
@@ -41,6 +39,9 @@ pub use records::*;
 pub use sinks::*;
 pub use status::*;
 pub use subscriptions::*;
+
+use crate::Problem;
+use crate::limits::REASON_CHARS_MAX;
 
 /// Checks that `reason` is a non-blank single line of at most [`REASON_CHARS_MAX`] characters.
 ///

@@ -5,9 +5,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use axum::body::HttpBody as _;
 use axum::extract::Request;
 use axum::http::StatusCode;
 use bytes::Bytes;
+use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
@@ -25,8 +27,6 @@ use crate::middleware::login_codes::LoginCodes;
 use crate::middleware::metrics::ApiMetrics;
 use crate::middleware::pool::{Pool, Reservation};
 use crate::service::{Caller, Readiness, Service};
-use axum::body::HttpBody as _;
-use futures::FutureExt as _;
 
 /// API configuration.
 ///

@@ -1,21 +1,22 @@
 //! Pollable feeds in MISP, CAP, CSAF and vCard formats.
 
-use vatra_api_types::Problem;
+use std::sync::Arc;
 
-use crate::context::Call;
-use crate::middleware::audit::audit_reads;
-use crate::service::{ArchiveEntry, ArchiveQuery, ExportedRecord, Service, blocking};
 use axum::body::Body;
 use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE, ETAG, IF_NONE_MATCH};
 use axum::http::{HeaderName, Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use futures::{StreamExt, stream};
 use sha2::{Digest, Sha256};
-use std::sync::Arc;
 use uuid::Uuid;
+use vatra_api_types::Problem;
 use vatra_formats::export::{Publisher, cap, csaf, misp, record_uuid, tlp_label, vcard};
 use vatra_model::schema::enums::{AlertKind, ContactStatus, Tlp};
 use vatra_model::{MemberCode, RecordId, RecordKind, WallMs};
+
+use crate::context::Call;
+use crate::middleware::audit::audit_reads;
+use crate::service::{ArchiveEntry, ArchiveQuery, ExportedRecord, Service, blocking};
 
 /// Maximum number of entries per page of the CAP Atom feed.
 const ATOM_ENTRIES_MAX: usize = 500;

@@ -9,7 +9,7 @@ use std::time::SystemTime;
 
 use bytes::Bytes;
 use serde::Deserialize;
-use serde_json::Value;
+use serde_json::{Value, json};
 use vatra_api_types::{Drafts, Problem, Submission, SubmissionState};
 use vatra_formats::export::named_uuid;
 use vatra_formats::{Format, ImportDefaults, Imported, ImportedItem, import};
@@ -17,11 +17,9 @@ use vatra_model::schema::enums::Tlp;
 use vatra_model::view::WallUs;
 use vatra_model::{MemberCode, WallMs};
 
-use crate::service::{Caller, blocking};
-use serde_json::json;
-
 pub(crate) use self::storage::InboxStorage;
 pub(crate) use self::targets::Targets;
+use crate::service::{Caller, blocking};
 
 /// Maximum number of alerts in one submission.
 const DRAFTS_MAX: usize = 1_000;

@@ -1,7 +1,6 @@
 //! Generation of the OpenAPI 3.1 document from the route table and the request and response types.
 
-use serde_json::json;
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 use vatra_api_types::routes::ROUTES;
 use vatra_api_types::{Access, OperationSpec, Problem, Role, Route, Schemas};
 

@@ -1,12 +1,13 @@
 //! Construction of HTTP responses, typed by the body that their route declares.
 
+use std::marker::PhantomData;
+
 use axum::body::Body;
 use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use axum::http::{HeaderName, HeaderValue, StatusCode};
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use serde::Serialize;
-use std::marker::PhantomData;
 use vatra_api_types::{PROBLEM_TYPE, Problem};
 use vatra_stream::{CursorError, FilterError, SubscribeError};
 

@@ -13,27 +13,24 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use hyper::Request;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
-use hyper::service::service_fn;
+use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use thiserror::Error;
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use vatra_api_types::limits::{CONNECTION_BUFFER_BYTES, HEADER_BYTES_MAX, HEADERS_MAX};
 
+pub use self::tls::{Tls, TlsFiles};
 use crate::context::Api;
 use crate::middleware::connections::{Connection, UnauthenticatedConnections};
 use crate::server::head_errors::HeadErrorRewriter;
 use crate::server::stall::StallGuard;
 use crate::service::Service;
-use hyper::Request;
-use hyper::service::Service as _;
-use tokio::io::AsyncWriteExt as _;
-
-pub use self::tls::{Tls, TlsFiles};
 
 /// Delay after a failed accept, for example when file descriptors are exhausted.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);

@@ -3,22 +3,21 @@
 mod objects;
 mod query;
 
+use axum::http::header::{ACCEPT, CONTENT_TYPE, LOCATION};
+use axum::http::{HeaderMap, HeaderValue, Method, StatusCode};
+use axum::response::{IntoResponse, Response};
+use serde_json::{Value, json};
 use vatra_api_types::Problem;
 use vatra_api_types::limits::BODY_BYTES_MAX;
+use vatra_formats::export::named_uuid;
+use vatra_model::exercise::TITLE_PREFIX;
 
 use self::objects::{CollectionKind, Resource};
 use self::query::Query;
 use crate::context::Call;
 use crate::middleware::audit::audit_reads;
 use crate::response::problem_response;
-use crate::service::Service;
-use crate::service::blocking;
-use axum::http::header::{ACCEPT, CONTENT_TYPE, LOCATION};
-use axum::http::{HeaderMap, HeaderValue, Method, StatusCode};
-use axum::response::{IntoResponse, Response};
-use serde_json::{Value, json};
-use vatra_formats::export::named_uuid;
-use vatra_model::exercise::TITLE_PREFIX;
+use crate::service::{Service, blocking};
 
 const TAXII: &str = "application/taxii+json;version=2.1";
 

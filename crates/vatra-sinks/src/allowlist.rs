@@ -8,8 +8,7 @@ use lettre::message::Mailbox;
 use url::{Host, Url};
 use vatra_model::draft::DraftError;
 
-use crate::config::checked_url;
-use crate::config::{SinkConfig, SinkKind, host};
+use crate::config::{SinkConfig, SinkKind, checked_url, host};
 
 /// One permitted destination.
 ///

@@ -1,12 +1,12 @@
 //! The media types of bundles, and the progress and result of an import.
 
+use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize, Serializer};
 use vatra_model::{MemberCode, NodeKey, WallMs};
 
 use crate::Problem;
-use base64::Engine as _;
 
 /// Media type of a bundle file.
 pub const BUNDLE_TYPE: &str = "application/vnd.vatra.bundle";

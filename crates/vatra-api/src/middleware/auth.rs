@@ -7,10 +7,11 @@ use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
 use axum::http::header::{AUTHORIZATION, HeaderMap};
+use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use parking_lot::{Mutex, RwLock};
-use sha2::Sha256;
-use subtle::Choice;
+use sha2::{Digest as _, Sha256};
+use subtle::{Choice, ConditionallySelectable as _, ConstantTimeEq as _};
 use tokio::sync::watch;
 use vatra_api_types::{Problem, Role};
 use vatra_model::pacing::{Rate, TokenBucket};
@@ -18,9 +19,6 @@ use vatra_model::schema::enums::Tlp;
 use vatra_model::{MemberCode, MonoMs};
 
 use crate::service::Caller;
-use base64::Engine as _;
-use sha2::Digest as _;
-use subtle::{ConditionallySelectable as _, ConstantTimeEq as _};
 
 /// Maximum length of a token, in bytes.
 const TOKEN_BYTES_MAX: usize = 512;

@@ -5,11 +5,11 @@ use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::http::header::{CONTENT_ENCODING, CONTENT_LENGTH, HeaderMap};
 use bytes::{Bytes, BytesMut};
+use http_body_util::BodyExt as _;
 use vatra_api_types::Problem;
 use vatra_api_types::limits::BODY_BYTES_MAX;
 
 use crate::middleware::pool::Reservation;
-use http_body_util::BodyExt as _;
 
 /// Reads `body` to the end, reserving memory for the bytes actually received rather than for the declared length.
 pub(crate) async fn collect_body(mut body: Body, mut memory: Reservation) -> Result<(Bytes, Reservation), Problem> {

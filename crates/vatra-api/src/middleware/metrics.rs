@@ -1,5 +1,6 @@
 //! Prometheus metrics of the API. Labels come from the route table, so their cardinality is bounded.
 
+use std::fmt::Write as _;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
@@ -10,7 +11,6 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::{Metric, Registry};
-use std::fmt::Write as _;
 use vatra_api_types::Route;
 use vatra_stream::HubStats;
 

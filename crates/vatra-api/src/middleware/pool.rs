@@ -124,10 +124,10 @@ impl Drop for Reservation {
 
 #[cfg(test)]
 mod tests {
+    use vatra_api_types::Role;
     use vatra_model::schema::enums::Tlp;
 
     use super::*;
-    use vatra_api_types::Role;
 
     fn take_all(pool: &Arc<Pool>, name: &str) -> Vec<Reservation> {
         let caller = Caller::new(name, Role::Subscriber, Tlp::Clear);

@@ -1,5 +1,6 @@
 //! Handlers for the alert routes. Bulk publishing is in the `bulk` module.
 
+use futures::FutureExt as _;
 use vatra_api_types::limits::PAGE_CHUNK_BYTES;
 use vatra_api_types::routes::{
     CancelAlert, CreateAlert, ListAlerts, PutAlert, ReadAlert, ReadAlertHistory, ReadAlertIndicators, ReadAlertReach,
@@ -19,7 +20,6 @@ use crate::routes::records::{located, update_reply, view_reply};
 use crate::service::{
     CloseAction, HistoryQuery, IndicatorsQuery, NewAlert, OnExisting, Page, Service, ViewJson, idempotent_nonce,
 };
-use futures::FutureExt as _;
 
 pub(crate) async fn create<S: Service>(
     call: Call<S>,

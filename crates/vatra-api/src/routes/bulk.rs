@@ -13,8 +13,10 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::http::StatusCode;
 use bytes::Bytes;
+use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use futures::stream::FuturesOrdered;
+use http_body_util::BodyExt as _;
 use vatra_api_types::limits::{
     BULK_BODY_BYTES_MAX, BULK_GROUP_BYTES_MAX, BULK_GROUP_LINES, BULK_GROUPS_IN_FLIGHT, BULK_LINE_BYTES_MAX,
     BULK_LINES_MAX, JSON_DEPTH_MAX,
@@ -23,16 +25,13 @@ use vatra_api_types::routes::{CreateAlerts, Operation};
 use vatra_api_types::{BulkLine, Lines, NDJSON, Problem, Receipt, check_content_type, exceeds_depth};
 use vatra_model::draft::AlertDraft;
 
+use self::lines::{Line, LineSplitter};
+use self::results::{ResultSender, result_queue};
 use crate::context::{Api, Call};
 use crate::middleware::audit::{audit_action, with_source};
 use crate::middleware::body::{check_content_encoding, check_content_length};
 use crate::response::{Handled, Reply};
 use crate::service::{Caller, NewAlert, OnExisting, Service, idempotent_nonce};
-use futures::StreamExt as _;
-use http_body_util::BodyExt as _;
-
-use self::lines::{Line, LineSplitter};
-use self::results::{ResultSender, result_queue};
 
 const TYPES: &[&str] = &["application/x-ndjson", "application/ndjson", "application/jsonl"];
 

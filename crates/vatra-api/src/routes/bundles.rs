@@ -8,6 +8,8 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::http::HeaderName;
 use bytes::Bytes;
+use futures::stream;
+use http_body_util::BodyExt as _;
 use tokio::sync::{mpsc, oneshot, watch};
 use vatra_api_types::limits::BUNDLE_CHUNKS_BUFFERED;
 use vatra_api_types::routes::{ExportBundle, ImportBundle, ReadFrontier};
@@ -22,8 +24,6 @@ use crate::response::{Handled, Reply};
 use crate::service::{
     BundleChunk, BundleRequest, BundleUpload, Caller, LIMIT_FIELD, LIMIT_REMEDY, Service, bundle_too_large,
 };
-use futures::stream;
-use http_body_util::BodyExt as _;
 
 /// Interval between progress lines, which also act as a keep-alive.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);

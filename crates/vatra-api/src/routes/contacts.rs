@@ -1,5 +1,6 @@
 //! Handlers for the contact and roster routes.
 
+use serde_json::json;
 use vatra_api_types::routes::{CreateContact, ListContacts, ReadContact, ReadRoster, RemoveContact, UpdateContact};
 use vatra_api_types::{ListParameters, PageResponse, Problem, Receipt, RosterPage, Stored};
 use vatra_model::view::ContactView;
@@ -9,7 +10,6 @@ use crate::response::{Handled, Reply, filter_problem};
 use crate::routes::pages::{RecordList, list_query, more_records, page_reply, record_page, to_chunk};
 use crate::routes::records::{located, update_reply, view_reply};
 use crate::service::{ListQuery, NewContact, Service, idempotent_nonce};
-use serde_json::json;
 
 pub(crate) async fn list<S: Service>(
     call: Call<S>,

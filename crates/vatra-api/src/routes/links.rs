@@ -1,12 +1,12 @@
 //! Handlers for partition drills: cutting links deliberately and restoring them.
 
+use serde_json::json;
 use vatra_api_types::routes::{CutLinks, HealLinks};
 use vatra_api_types::{CutRequest, HealResult};
 
 use crate::context::Call;
 use crate::response::{Handled, Reply};
 use crate::service::Service;
-use serde_json::json;
 
 pub(crate) async fn cut<S: Service>(call: Call<S>, CutLinks { body: cut }: CutLinks) -> Handled<CutRequest> {
     tracing::info!(caller = call.caller.name(), ?cut, "cutting links for drill");

@@ -2,6 +2,7 @@
 
 mod metrics;
 
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use axum::http::StatusCode;
@@ -11,12 +12,10 @@ use vatra_api_types::routes::{
 use vatra_api_types::{Diagnosis, Logs, Problem, Raw, ReloadResult, StatusResponse, StreamsStatus};
 use vatra_model::Seq;
 
+use self::metrics::{Format, sink_metrics, status_metrics};
 use crate::context::Call;
 use crate::response::{Handled, JSON, Reply};
 use crate::service::{LogsQuery, Service};
-use std::sync::LazyLock;
-
-use self::metrics::{Format, sink_metrics, status_metrics};
 
 /// Maximum time that a readiness probe waits for the node.
 const READINESS_TIMEOUT: Duration = Duration::from_secs(5);

@@ -8,6 +8,7 @@ use std::convert::Infallible;
 use axum::body::Body;
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use futures::{FutureExt as _, StreamExt as _, stream};
 use serde_json::Value;
 use vatra_api_types::limits::{PAGE_BYTES_MAX, PAGE_CHUNK_BYTES};
 use vatra_api_types::{CursorText, Filters, ListParameters, Problem};
@@ -18,7 +19,6 @@ use crate::context::{Api, Call};
 use crate::middleware::audit::audit_reads;
 use crate::response::{Handled, JSON, Reply, cursor_problem, filter_problem};
 use crate::service::{Caller, ListQuery, Page, Service, ViewJson};
-use futures::{FutureExt as _, StreamExt as _, stream};
 
 /// A chunk of a page, with each item serialised as JSON.
 pub(crate) type Chunk = Page<Bytes>;

@@ -3,6 +3,7 @@
 use axum::body::Body;
 use axum::http::HeaderName;
 use bytes::{Bytes, BytesMut};
+use futures::{FutureExt as _, StreamExt as _, stream};
 use vatra_api_types::limits::STREAM_CHUNK_BYTES;
 use vatra_api_types::routes::{FollowStream, FollowStreamLines};
 use vatra_api_types::{Event, Lines, NDJSON, Problem, Raw, StreamParameters, StreamStart};
@@ -15,7 +16,6 @@ use crate::middleware::audit::audit_reads;
 use crate::response::{Handled, Reply, cursor_problem, filter_problem, subscribe_problem};
 use crate::routes::pages::parse_filters;
 use crate::service::Service;
-use futures::{FutureExt as _, StreamExt as _, stream};
 
 /// Wire format of an event stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

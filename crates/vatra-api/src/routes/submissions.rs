@@ -1,13 +1,14 @@
 //! Handlers for the review of TAXII submissions.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 
 use vatra_api_types::routes::{ListSubmissions, Operation, ReadSubmission, RejectSubmission, ReleaseSubmission};
 use vatra_api_types::{
     Drafts, IfMatch, Problem, RejectBody, ReleaseBody, ServiceError, ServiceErrorKind, Submission, SubmissionId,
     SubmissionState, Submissions,
 };
-use vatra_formats::{ImportDefaults, ImportedItem};
+use vatra_formats::{Format, ImportDefaults, ImportedItem, import};
 use vatra_model::audience::check_addressable;
 use vatra_model::schema::enums::Tlp;
 
@@ -16,9 +17,6 @@ use crate::inbox::{InboxStorage, Targets, collect_items, now, parse_drafts};
 use crate::middleware::audit::{audit_action, audit_reads};
 use crate::response::{Handled, Reply};
 use crate::service::{Caller, CloseAction, NewAlert, OnExisting, Service, blocking, is_restricted};
-use std::collections::btree_map::Entry;
-
-use vatra_formats::{Format, import};
 
 pub(crate) async fn list<S: Service>(call: Call<S>, _: ListSubmissions) -> Handled<Submissions> {
     let items = readable_submissions(&call.api, &call.caller).await?;

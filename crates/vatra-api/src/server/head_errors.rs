@@ -3,16 +3,17 @@
 //! These errors occur before routing. hyper responds to the first two with an empty body, so this module intercepts
 //! those responses and writes a problem document instead.
 
+use std::io::{self, IoSlice};
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use axum::http::StatusCode;
+use bytes::{Buf, Bytes};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use vatra_api_types::Problem;
 use vatra_api_types::limits::HEADER_BYTES_MAX;
 
 use crate::response::raw_problem_response;
-use axum::http::StatusCode;
-use bytes::{Buf, Bytes};
-use std::io::{self, IoSlice};
-use std::pin::Pin;
-use std::task::{Context, Poll, ready};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// I/O wrapper that replaces hyper's empty error responses with problem documents.
 #[derive(Debug)]

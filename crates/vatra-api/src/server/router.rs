@@ -9,17 +9,19 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use axum::Router;
-use axum::body::Body;
+use axum::body::{Body, HttpBody as _};
 use axum::extract::rejection::RawPathParamsRejection;
 use axum::extract::{RawPathParams, Request, State};
 use axum::http::header::{AUTHORIZATION, HeaderMap};
 use axum::http::{Method, StatusCode, Uri};
 use axum::response::Response;
 use axum::routing::{MethodFilter, MethodRouter, any, on};
+use futures::FutureExt as _;
 use futures::future::BoxFuture;
+use http_body_util::BodyExt as _;
 use vatra_api_types::limits::SMALL_RESPONSE_BYTES;
 use vatra_api_types::routes::{Operation, ROUTES};
-use vatra_api_types::{Access, Endpoint, Problem, RequestClass, Role, Route};
+use vatra_api_types::{Access, Endpoint, Problem, RequestClass, Role, Route, routes};
 use vatra_model::schema::enums::Tlp;
 
 use crate::context::{Api, ApiState, Call, Pools};
@@ -27,14 +29,9 @@ use crate::middleware::audit::{audit_failed_authentication, with_source};
 use crate::middleware::auth::basic_as_bearer;
 use crate::middleware::connections::Connection;
 use crate::response::{Handled, problem_response};
+use crate::routes::*;
 use crate::server::audit_guard::AuditGuard;
 use crate::service::{Caller, Service};
-use axum::body::HttpBody as _;
-use futures::FutureExt as _;
-use http_body_util::BodyExt as _;
-use vatra_api_types::routes;
-
-use crate::routes::*;
 
 /// Path prefixes defined by other specifications (TAXII and feeds), routed for any method.
 const PREFIX_ROUTES: &[Route] = &[

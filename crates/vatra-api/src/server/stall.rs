@@ -1,10 +1,11 @@
 //! Write stall detection: closes a connection whose client neither reads nor sends for too long.
 
-use hyper::rt::{Read, ReadBufCursor, Write};
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
+
+use hyper::rt::{Read, ReadBufCursor, Write};
 use tokio::time::{Instant, Sleep, sleep};
 
 /// I/O wrapper that fails a blocked write after `timeout` without progress in either direction.

@@ -2,9 +2,12 @@
 //!
 //! The PEM files are reloaded automatically when they change, so renewing a certificate needs no restart.
 
-use vatra_api_types::Problem;
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
-use crate::response::raw_problem_response;
 use parking_lot::{Mutex, MutexGuard};
 use rustls::crypto::ring;
 use rustls::pki_types::pem::PemObject;
@@ -12,20 +15,18 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
 use rustls::version::TLS13;
 use rustls::{RootCertStore, ServerConfig};
-use std::fs;
-use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::time::{Duration, Instant};
 use thiserror::Error;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
+use vatra_api_types::Problem;
 use vatra_model::WallMs;
 use x509_cert::certificate::{CertificateInner, Raw};
 use x509_cert::der::Decode as _;
 use x509_cert::time::Time;
+
+use crate::response::raw_problem_response;
 
 /// Minimum interval between checks for changed files. Checks run on demand, for example when a client connects.
 const FILE_CHECK_INTERVAL: Duration = Duration::from_secs(10);

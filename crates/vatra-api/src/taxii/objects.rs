@@ -4,20 +4,21 @@
 //! `date_added` number them within the record. Objects shared between records appear on each page before the first
 //! object that references them.
 
-use vatra_api_types::Problem;
+use std::collections::BTreeSet;
 
-use super::query::{ObjectPosition, Query, version_of};
-use super::{STIX, taxii_response};
-use crate::service::{Archive, ArchiveEntry, ArchiveQuery, ExportedRecord};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use serde_json::json;
-use std::collections::BTreeSet;
 use uuid::Uuid;
+use vatra_api_types::Problem;
 use vatra_formats::export::{Publisher, stix};
 use vatra_model::schema::enums::Tlp;
 use vatra_model::view::WallUs;
 use vatra_model::{Audience, RecordId, RecordKind, WallMs};
+
+use super::query::{ObjectPosition, Query, version_of};
+use super::{STIX, taxii_response};
+use crate::service::{Archive, ArchiveEntry, ArchiveQuery, ExportedRecord};
 
 /// Number of archive entries selected per batch.
 const SELECT_BATCH_RECORDS: usize = 1_024;

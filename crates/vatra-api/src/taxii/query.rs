@@ -1,14 +1,15 @@
 //! TAXII filter and pagination parameters (sections 3.4 and 3.5).
 
+use std::collections::BTreeSet;
+
+use serde_json::Value;
 use vatra_api_types::Problem;
 use vatra_api_types::limits::PAGE_ITEMS_MAX;
-
-use crate::service::Archive;
-use serde_json::Value;
-use std::collections::BTreeSet;
 use vatra_model::WallMs;
 use vatra_model::view::WallUs;
 use vatra_stream::StoreId;
+
+use crate::service::Archive;
 
 /// Sort position of an object: the time of its record's last change, and its index among that record's objects.
 pub(super) type ObjectPosition = (WallMs, usize);

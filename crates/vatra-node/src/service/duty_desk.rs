@@ -3,16 +3,14 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use vatra_api::{Caller, DeskService};
-use vatra_api_types::{AudienceStatus, CharterStatus, Identity, MemberInfo};
-use vatra_model::charter::CharterMember;
 
-use vatra_api::{ListQuery, Page, ViewJson};
+use vatra_api::{Caller, DeskService, ListQuery, Page, ViewJson};
 use vatra_api_types::limits::DUTY_ALERTS_MAX;
 use vatra_api_types::{
-    AlertProgress, Claim, DutyAlert, DutyReport, MemberProgress, MeshLink, MeshNode, MeshStatus, OnCall, Reachability,
-    ServiceError,
+    AlertProgress, AudienceStatus, CharterStatus, Claim, DutyAlert, DutyReport, Identity, MemberInfo, MemberProgress,
+    MeshLink, MeshNode, MeshStatus, OnCall, Reachability, ServiceError,
 };
+use vatra_model::charter::CharterMember;
 use vatra_model::schema::contact_elements::Phone;
 use vatra_model::schema::enums::{AlertStatus, ContactRole, PhoneUsage, Tlp};
 use vatra_model::view::{AlertView, ContactView, View, with_field};

@@ -1,18 +1,17 @@
 //! Operations on contacts, and roster queries for the doctor's contact rules and for the duty report.
 
-use super::audiences::{call_options, check_clearance};
-use crate::core::local::LocalOp;
 use std::collections::HashMap;
+
 use vatra_api::{Caller, ContactService, ListQuery, NewContact, Page, Roster, ViewJson};
 use vatra_api_types::{IfMatch, Receipt, ServiceError, ServiceErrorKind};
-use vatra_model::RecordId;
 use vatra_model::draft::ContactPatch;
-
 use vatra_model::schema::enums::{ContactStatus, Tlp};
 use vatra_model::view::{ContactView, View};
-use vatra_model::{MemberCode, RecordKind};
+use vatra_model::{MemberCode, RecordId, RecordKind};
 
+use super::audiences::{call_options, check_clearance};
 use super::{Inner, NodeService, lists, nonce};
+use crate::core::local::LocalOp;
 use crate::health::RosterContact;
 
 /// Maximum number of contacts examined per member, newest first. This exceeds the size of any realistic roster.

@@ -3,18 +3,19 @@
 //! A client may read only after it has sent everything, so the queue is long. It is bounded by the client's memory
 //! share.
 
+use std::convert::Infallible;
+use std::sync::Arc;
+
+use axum::http::StatusCode;
+use bytes::Bytes;
+use futures::Stream;
+use futures::stream::unfold;
+use tokio::sync::mpsc;
 use vatra_api_types::Problem;
 use vatra_api_types::limits::BULK_LINES_MAX;
 
 use crate::middleware::pool::Pool;
 use crate::service::Caller;
-use axum::http::StatusCode;
-use bytes::Bytes;
-use futures::Stream;
-use futures::stream::unfold;
-use std::convert::Infallible;
-use std::sync::Arc;
-use tokio::sync::mpsc;
 
 /// Maximum number of queued chunks: one per line, plus a final chunk that reports why reading stopped.
 const CHUNKS_MAX: usize = BULK_LINES_MAX as usize + 1;
@@ -75,10 +76,10 @@ impl ResultSender {
 #[cfg(test)]
 mod tests {
     use futures::StreamExt;
+    use vatra_api_types::Role;
     use vatra_model::schema::enums::Tlp;
 
     use super::*;
-    use vatra_api_types::Role;
 
     const MIB: usize = 1024 * 1024;
 
