@@ -22,7 +22,7 @@ pub trait DeskService {
     /// Lists the audiences of the records visible at `clearance`.
     fn audiences(&self, clearance: Tlp) -> impl Future<Output = Result<Vec<AudienceStatus>, ServiceError>> + Send;
 
-    /// Lists alerts like [`AlertService::alerts`], adding each member's progress under `members`.
+    /// Lists alerts like [`AlertService::alerts`](super::AlertService::alerts), adding each member's progress under `members`.
     fn board(&self, query: ListQuery) -> impl Future<Output = Result<Page<ViewJson>, ServiceError>> + Send;
 
     /// Builds the shift report. Alerts count as new from `since`, which defaults to 12 hours ago.
