@@ -70,7 +70,8 @@ fn erased_alert_is_removed_everywhere_and_stays_erased_after_restore() -> Result
     for node in [UA, LT, PL] {
         lab.wait_until(60, "compaction", || Ok(lab.node(node).log()?.contains("compacted store")))?;
         lab.node_mut(node).kill()?;
-        assert!(!forms.iter().any(|form| files_contain(lab.node(node).dir(), form)));
+        let found = forms.map(|form| files_contain(lab.node(node).dir(), form));
+        assert_eq!(found, [false; 2], "plain and compressed form at node {node}:\n{}", lab.node(node).log()?);
         vatra(&lab, node, "fsck")?;
     }
 
