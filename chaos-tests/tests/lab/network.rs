@@ -357,7 +357,7 @@ fn last_good_address_outlasts_dns_outage_and_restart() -> anyhow::Result<()> {
 
 #[test]
 fn dials_to_silent_members_stay_within_budget() -> anyhow::Result<()> {
-    const SECONDS: u64 = 30;
+    const SAMPLE_BYTES: u64 = 8_000;
     isolated(&[], || {
         let Internet { wan, ua, lt } = Internet::new()?;
         let silent = Vec::from_iter((1..=11).map(|number| (format!("M{number}"), format!("203.0.113.{number}:4100"))));
@@ -368,11 +368,11 @@ fn dials_to_silent_members_stay_within_budget() -> anyhow::Result<()> {
         wan.sh("ip route add 203.0.113.0/24 via 198.51.100.2")?;
         wan.nft("forward", "drop")?;
         lab.start(UA)?;
-        // These are the periods of a measurement. The first seconds are exempt from the budget.
-        std::thread::sleep(Duration::from_secs(25));
+        // Isolation is reported only after the initial period that is exempt from the budget.
+        wait_doctor(&lab, UA, 60, &["isolated"])?;
         wan.nft("forward", "counter drop")?;
-        std::thread::sleep(Duration::from_secs(SECONDS));
-        let rate = wan.counted_bytes("forward")? * 8 / SECONDS;
+        let took = lab.wait_until(90, "dial traffic", || Ok(wan.counted_bytes("forward")? >= SAMPLE_BYTES))?;
+        let rate = wan.counted_bytes("forward")? * 8_000 / took.as_millis().max(1) as u64;
         println!("dial traffic: {rate} bit/s");
         ensure!((500..4_000).contains(&rate), "{rate} bit/s");
         Ok(())

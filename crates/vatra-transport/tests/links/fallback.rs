@@ -6,9 +6,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::{TcpSocket, TcpStream};
-use vatra_transport::{
-    DialAddress, FallbackConfig, Lane, LinkEvent, MeshConfig, RejectReason, SendError, TlsListener, Transport,
-};
+use vatra_transport::{DialAddress, FallbackConfig, Lane, LinkEvent, MeshConfig, RejectReason, TlsListener, Transport};
 
 use crate::harness::{Node, config, ephemeral_address, eventually, identity, text_from};
 
@@ -48,13 +46,14 @@ async fn frames_of_any_size_arrive_in_order_and_close_code_follows() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unread_bulk_lane_does_not_block_flash() {
     let (a, mut b) = pair(Transport::Tcp).await;
-    let (frame, mut shed) = (Bytes::from(vec![7; 700]), 0);
-    while shed < 200 {
-        if a.mesh.send(b.key(), Lane::Bulk, frame.clone()) == Err(SendError::QueueFull { lane: Lane::Bulk }) {
-            shed += 1;
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
-    }
+    let frame = Bytes::from(vec![7; 700]);
+    // The queue stays full once the receiver's buffer and the window are exhausted.
+    eventually("the bulk lane is blocked", || {
+        let queued =
+            std::iter::repeat_with(|| a.mesh.send(b.key(), Lane::Bulk, frame.clone())).take_while(Result::is_ok);
+        queued.count() == 0 && b.mesh.totals().lanes[Lane::Bulk.index()].received_frames > 0
+    })
+    .await;
     a.send(b.key(), Lane::Flash, "urgent").expect("the flash lane should be empty");
     assert_eq!(text_from(&mut b.events.urgent).await.1, "urgent");
 }
