@@ -21,9 +21,9 @@ pub fn all_converged(world: &World) -> bool {
 
 /// Returns whether the running honest nodes selected by `chosen` have converged, as defined by [`all_converged`].
 ///
-/// A restored node keeps hiding what was erased, but cannot relay an erasure whose entry it has lost. The others may
-/// therefore show that record until they reach a node outside the subset, or for good if the member that signed the erasure
-/// has lost it too.
+/// A restored node still applies the erasures in its erasure list, but cannot replicate one whose log entry is missing from
+/// the restored store. The record then stays visible at the other nodes until they reach a node outside the subset, or
+/// permanently if the signing member has also lost the entry.
 #[must_use]
 pub fn subset_converged(world: &World, chosen: impl Fn(usize) -> bool) -> bool {
     let is_subset = (0..world.nodes.len()).any(|index| !chosen(index));

@@ -29,7 +29,7 @@ const state = {
 };
 export default state;
 
-/** Returns the holder of the token. Throws if nobody is signed in. */
+/** Returns the signed-in user. Throws if there is no session. */
 export const currentUser = () => required(state.me);
 
 /** @param {string} role */
