@@ -94,6 +94,12 @@ fn completions_render_for_all_shells() {
 }
 
 #[test]
+fn token_may_start_with_hyphen() {
+    let output = vatra(&["status", "--api", "http://127.0.0.1:1", "--token", "-3token"]);
+    assert_eq!(output.status.code(), Some(4), "{}", stderr(&output));
+}
+
+#[test]
 fn token_is_never_printed() {
     let secret = "s3cret-t0ken";
     let output = vatra(&["status", "--api", "http://127.0.0.1:1", "--token", secret]);

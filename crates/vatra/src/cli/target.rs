@@ -26,6 +26,8 @@ pub(crate) struct Target {
     /// API token. Overrides the admin.token in --dir, which overrides the VATRA_TOKEN environment variable. Prefer the
     /// variable, because arguments are visible in the process list.
     #[arg(long, global = true, value_name = "TOKEN")]
+    // Tokens are URL-safe base64, so one in 64 starts with a hyphen.
+    #[arg(allow_hyphen_values = true)]
     pub(crate) token: Option<String>,
     #[command(flatten)]
     tls: TlsArgs,
