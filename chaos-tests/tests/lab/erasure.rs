@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use chaos_tests::lab::{Lab, LabConfig, text};
 use serde_json::{Value, json};
 
@@ -28,10 +28,12 @@ fn files_contain(path: &Path, bytes: &[u8]) -> bool {
     }
 }
 
-/// Returns the last 32 bytes of the newest entry in a stopped node's only log, in its compressed on-disk form.
-fn last_entry(store: &Path) -> Result<Vec<u8>> {
+/// Returns the last 32 bytes of the entry that created `alert` on a stopped node, in its compressed on-disk form.
+fn creating_entry(store: &Path, alert: &str) -> Result<Vec<u8>> {
     let store = vatra_store::Store::open(store, vatra_store::OpenOptions::default())?;
-    let row = store.reader().snapshot()?.stream_before(None, 1)?.rows[0];
+    let snapshot = store.reader().snapshot()?;
+    let created = snapshot.id(alert.parse()?)?.context("the alert is not stored")?.created;
+    let row = snapshot.stream_row(created)?.context("the stream row is missing")?;
     let bytes = store.reader().entry(row.log, row.seq)?.unwrap_or_default();
     let shorter = vatra_projection::entry_codec::compress_entry(&mut vatra_model::pack::Packer::default(), &bytes);
     anyhow::ensure!(shorter.is_none(), "the node did not compress the entry");
@@ -45,7 +47,7 @@ fn erased_alert_is_removed_everywhere_and_stays_erased_after_restore() -> Result
     let id = lab.client(UA).publish(&alert("Home address of the dispatcher"))?.id;
     lab.wait_alert_count(2, 30)?;
     lab.node_mut(PL).stop()?;
-    let (backup, stored) = (lab.dir().join("backup"), last_entry(&lab.node(PL).dir().join("store"))?);
+    let (backup, stored) = (lab.dir().join("backup"), creating_entry(&lab.node(PL).dir().join("store"), &id)?);
     vatra(&lab, PL, &format!("node backup --to {}", backup.display()))?;
     // The journal stores the entry uncompressed and the engine compresses it later. Both forms must be erased.
     let forms = [b"Home address of the dispatcher".as_slice(), &stored];
