@@ -11,7 +11,8 @@
 //! - Logs: each node appends signed, hash-chained [`Entry`] values to its own log. A [`Frontier`] is a version vector
 //!   over logs, and a [`ForkProof`] is evidence of equivocation.
 //! - Records: an entry carries [`Change`] values that create or edit alerts and contacts. [`schema`] defines the fields
-//!   and their merge rules, [`draft`] validates client input, and [`view`] defines the output.
+//!   and their merge rules, [`draft`] validates client input, and [`view`] defines the output. [`observable`]
+//!   normalises the values of indicators.
 //! - Replication: [`wire`] defines the messages, [`codec`] encodes them, and [`pack`] compresses them. [`limits`]
 //!   bounds untrusted input.
 //!
@@ -78,6 +79,7 @@ pub mod entry;
 pub mod limits;
 pub mod part;
 
+pub mod observable;
 pub mod schema;
 
 pub mod draft;

@@ -11,7 +11,7 @@ mod part;
 mod standing;
 mod summary;
 
-pub use alert::{AlertView, ResponseView};
+pub use alert::{AlertView, Contents, ResponseView};
 pub use contact::ContactView;
 pub use digest::{Digest, ParseDigestError};
 pub use part::PartView;

@@ -16,8 +16,9 @@ use crate::draft::{AlertPatch, DraftError, Patched, SetPatch, json, rules};
 use crate::exercise::{Exercise, NAME_PATTERN};
 use crate::ids::{MemberCode, RecordId};
 use crate::limits::{EXTERNAL_ID_BYTES_MAX, MEMBERS_MAX, RECORD_WRITERS_MAX};
+use crate::observable::normalize_all;
 use crate::schema::alert_elements::{
-    Attachment, Indicator, Reference, SourceState, TimelineEntry, Translation, write_element,
+    Attachment, Indicator, IndicatorDraft, Reference, SourceState, TimelineEntry, Translation, write_element,
 };
 use crate::schema::check::{self, CheckResult};
 use crate::schema::enums::{Action, AlertKind, Certainty, Handling, Sector, Severity, Tlp, Urgency};
@@ -97,7 +98,7 @@ pub struct AlertDraft {
     pub vulnerabilities: Vec<String>,
     /// Indicators of compromise.
     #[serde(default)]
-    #[schemars(length(max = INDICATORS_TOTAL_MAX))]
+    #[schemars(with = "Vec<IndicatorDraft>", length(max = INDICATORS_TOTAL_MAX))]
     pub indicators: Vec<Indicator>,
     /// Attached files.
     #[serde(default)]
@@ -212,14 +213,26 @@ impl AlertDraft {
         }
     }
 
-    /// Parses and validates a JSON draft.
+    /// Parses, normalises and validates a JSON draft.
     ///
     /// # Errors
     /// Returns an error for the first field that is unknown, missing or invalid.
     pub fn from_json(bytes: &[u8]) -> Result<AlertDraft, DraftError> {
-        let draft: AlertDraft = json::parse(bytes, &[])?;
+        let mut draft: AlertDraft = json::parse(bytes, &[])?;
+        draft.normalize()?;
         draft.check()?;
         Ok(draft)
+    }
+
+    /// Applies [`Indicator::normalize`] to each indicator, and removes exact duplicates that have no id.
+    ///
+    /// [`from_json`](Self::from_json) does this automatically. [`check`](Self::check) does not require it, so that the
+    /// copy of a stored alert is valid whatever its values are.
+    ///
+    /// # Errors
+    /// Returns an error for the first invalid value.
+    pub fn normalize(&mut self) -> CheckResult {
+        normalize_all(&mut self.indicators, false)
     }
 
     /// Validates the draft. [`from_json`](Self::from_json) does this automatically.

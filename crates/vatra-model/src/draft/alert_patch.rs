@@ -11,7 +11,10 @@ use crate::draft::ops::{OPS_MAX, Ops, check_fit, split_batches, time_value};
 use crate::draft::parts::{AlertChanges, StoredPart, patch_indicators};
 use crate::draft::{DraftError, Patched, SetPatch, json, rules};
 use crate::ids::{MemberCode, RecordId};
-use crate::schema::alert_elements::{Attachment, Element, Indicator, Reference, TimelineEntry, Translation};
+use crate::observable::normalize_all;
+use crate::schema::alert_elements::{
+    Attachment, Element, Indicator, IndicatorDraft, Reference, TimelineEntry, Translation,
+};
 use crate::schema::check::{self, CheckResult};
 use crate::schema::enums::{Action, AlertStatus, Certainty, Handling, Sector, Severity, Tlp, Urgency};
 use crate::schema::string_schemas::{Country, Id, Language, Line, ListOrChange, Text};
@@ -103,7 +106,7 @@ pub struct AlertPatch {
     pub vulnerabilities: SetPatch<String>,
     /// Indicators of compromise. Remove one by its `iid`.
     #[serde(skip_serializing_if = "SetPatch::is_keep")]
-    #[schemars(with = "ListOrChange<Indicator, 0, INDICATORS_TOTAL_MAX>")]
+    #[schemars(with = "ListOrChange<IndicatorDraft, 0, INDICATORS_TOTAL_MAX>")]
     pub indicators: SetPatch<Indicator>,
     /// Attached files. Remove one by its `sha256`.
     #[serde(skip_serializing_if = "SetPatch::is_keep")]
@@ -137,12 +140,20 @@ const IMMUTABLE_FIELDS: &[(&str, &str)] = &[
 ];
 
 impl AlertPatch {
-    /// Parses and validates a JSON patch.
+    /// Parses and validates a JSON patch, and normalises its indicators.
+    ///
+    /// A list that replaces all indicators may repeat stored ones that are invalid, so an invalid value with an `iid`
+    /// in such a list is rejected later, by [`into_changes`](Self::into_changes).
     ///
     /// # Errors
     /// Returns an error for the first field that is unknown or invalid.
     pub fn from_json(bytes: &[u8]) -> Result<AlertPatch, DraftError> {
-        let patch: AlertPatch = json::parse(bytes, IMMUTABLE_FIELDS)?;
+        let mut patch: AlertPatch = json::parse(bytes, IMMUTABLE_FIELDS)?;
+        match &mut patch.indicators {
+            SetPatch::Keep => {}
+            SetPatch::Exactly(all) => normalize_all(all, true)?,
+            SetPatch::Change { add, .. } => normalize_all(add, false)?,
+        }
         patch.check()?;
         Ok(patch)
     }

@@ -226,6 +226,12 @@ pub(super) fn patch_indicators(
         let shard = found.map(|stored| Shard::new(Some((*part, stored)), &stored.view.indicators));
         shards.extend(shard.map(|shard| Shard { is_writable, ..shard }));
     }
+    if let SetPatch::Exactly(all) = patch {
+        let is_stored = |item: &Indicator| shards.iter().any(|shard| shard.indicators.get(&*item.iid) == Some(&item));
+        let check_new =
+            |item: &Indicator| item.clone().normalize().or_else(|error| is_stored(item).then_some(()).ok_or(error));
+        check::each_up_to(INDICATORS, all, INDICATORS_TOTAL_MAX, check_new)?;
+    }
     let mut counts = alert.parts.clone();
     let mut touched = BTreeSet::new();
     if shards.len() <= referenced.len() {

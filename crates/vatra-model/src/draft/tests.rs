@@ -64,7 +64,8 @@ fn errors_name_field_limit_and_actual_value() {
         ("null".to_owned(), "", "must be an object, not null"),
         (with(r#""confidence":"5""#), "confidence", "must be an integer from 0 to 100, not a string"),
         (with(r#""countries":"UA""#), "countries", "must be an array, not a string"),
-        (with(r#""indicators":[[]]"#), "indicators[0]", "must be an object, not an array"),
+        (with(r#""indicators":[[]]"#), "indicators[0].value", "is missing"),
+        (with(r#""attachments":[[]]"#), "attachments[0]", "must be an object, not an array"),
         ("{".to_owned(), "", "is not valid JSON"),
         (format!("{MINIMAL} x"), "", "is not valid JSON"),
     ];

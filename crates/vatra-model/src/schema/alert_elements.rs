@@ -1,8 +1,10 @@
 //! Structured elements of an alert's sets. Changes store them as JSON text, in the same form that drafts and views use.
 
-use schemars::JsonSchema;
-use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
+use std::borrow::Cow;
+
+use schemars::{JsonSchema, Schema, SchemaGenerator};
+use serde::de::{DeserializeOwned, Error as _};
+use serde::{Deserialize, Deserializer, Serialize};
 use sha2::{Digest as _, Sha256};
 
 use crate::change::{Op, Value};
@@ -120,11 +122,12 @@ impl Keyed for Reference {
 #[serde(deny_unknown_fields)]
 pub struct Indicator {
     /// Identifier, unique within the alert.
-    #[schemars(with = "Id")]
+    #[serde(default, deserialize_with = "non_empty", skip_serializing_if = "String::is_empty")]
+    #[schemars(with = "Id", !default, !skip_serializing_if)]
     pub iid: String,
     /// Type of the value, such as `domain`, `ipv4-addr` or `sha256`.
-    #[serde(rename = "type")]
-    #[schemars(with = "Id")]
+    #[serde(rename = "type", default, deserialize_with = "non_empty", skip_serializing_if = "String::is_empty")]
+    #[schemars(with = "Id", !default, !skip_serializing_if)]
     pub kind: String,
     /// Observable value. Required unless `pattern` is given.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -142,14 +145,61 @@ pub struct Indicator {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "WallMs")]
     pub valid_until: Option<WallMs>,
-    /// Whether the indicator is suitable for automated detection.
+    /// Whether the indicator is suitable for automated detection and blocking. Defaults to true.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "bool")]
     pub to_ids: Option<bool>,
+    /// Time at which the value was first observed. It does not affect the validity period.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "WallMs")]
+    pub first_seen: Option<WallMs>,
+    /// Time at which the value was last observed. It does not affect the validity period.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "WallMs")]
+    pub last_seen: Option<WallMs>,
+    /// Single-line description, such as the role of the value in an attack.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Line")]
+    pub comment: Option<String>,
+}
+
+/// Deserialises a string for which the empty value stands for an omitted field.
+fn non_empty<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
+    let text = String::deserialize(deserializer)?;
+    if text.is_empty() { Err(D::Error::custom("must not be empty")) } else { Ok(text) }
+}
+
+/// Schema of an [`Indicator`] in a draft or patch, where `iid` and `type` are optional.
+pub(crate) struct IndicatorDraft;
+
+impl JsonSchema for IndicatorDraft {
+    fn schema_name() -> Cow<'static, str> {
+        "IndicatorDraft".into()
+    }
+
+    fn json_schema(generator: &mut SchemaGenerator) -> Schema {
+        let description = "Indicator of compromise. Either `value` or `pattern` is required. A value of a known type is \
+                           validated, refanged and normalised. A missing `type` or `iid` is derived from the value.";
+        let mut schema = Indicator::json_schema(generator);
+        schema.remove("required");
+        schema.insert("description".to_owned(), description.into());
+        schema
+    }
 }
 
 impl Element for Indicator {
-    const FIELDS: &'static [&'static str] = &["iid", "type", "value", "pattern", "valid_from", "valid_until", "to_ids"];
+    const FIELDS: &'static [&'static str] = &[
+        "iid",
+        "type",
+        "value",
+        "pattern",
+        "valid_from",
+        "valid_until",
+        "to_ids",
+        "first_seen",
+        "last_seen",
+        "comment",
+    ];
 
     fn check(&self) -> CheckResult {
         check::id("iid", &self.iid)?;
@@ -159,6 +209,8 @@ impl Element for Indicator {
         }
         check::optional(&self.value, |text| check::text("value", text, PATTERN_BYTES_MAX))?;
         check::optional(&self.pattern, |text| check::text("pattern", text, PATTERN_BYTES_MAX))?;
+        check::optional(&self.comment, |text| check::line("comment", text))?;
+        check_time_order("last_seen", self.first_seen, self.last_seen)?;
         check_time_order("valid_until", self.valid_from, self.valid_until)
     }
 }
@@ -339,7 +391,8 @@ mod tests {
         assert_fields::<Reference>(r#"{"source":"a","url":"b","id":"c","hash":"d"}"#);
         assert_fields::<Indicator>(
             r#"{"iid":"a","type":"b","value":"c","pattern":"d","valid_from":"2026-01-01T00:00:00Z",
-                "valid_until":"2026-01-01T00:00:00Z","to_ids":true}"#,
+                "valid_until":"2026-01-01T00:00:00Z","to_ids":true,"first_seen":"2026-01-01T00:00:00Z",
+                "last_seen":"2026-01-01T00:00:00Z","comment":"e"}"#,
         );
         assert_fields::<Attachment>(r#"{"sha256":"a","size":1,"mime":"b","name":"c"}"#);
         assert_fields::<TimelineEntry>(r#"{"at":"2026-01-01T00:00:00Z","author":"a","text":"b"}"#);

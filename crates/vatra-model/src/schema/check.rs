@@ -38,7 +38,7 @@ impl DraftError {
 /// Result of validating a draft or one of its fields.
 pub type CheckResult = Result<(), DraftError>;
 
-fn truncated(text: &str) -> String {
+pub(crate) fn truncated(text: &str) -> String {
     text.chars().take(80).collect()
 }
 

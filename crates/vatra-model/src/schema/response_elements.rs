@@ -152,6 +152,14 @@ pub struct Sighting {
     pub replaces: Option<String>,
 }
 
+impl Sighting {
+    /// Returns whether the sighting reports malicious activity, as opposed to its absence or a false positive.
+    #[must_use]
+    pub fn is_positive(&self) -> bool {
+        !matches!(self.kind, Some(SightingKind::NotSeen | SightingKind::FalsePositive)) && self.count != Some(0)
+    }
+}
+
 impl Element for Sighting {
     const FIELDS: &'static [&'static str] =
         &["id", "of", "kind", "first_seen", "last_seen", "count", "where", "source", "replaces"];

@@ -1,6 +1,7 @@
 //! Views of alerts and of the members' responses to them.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use schemars::{JsonSchema, Schema};
 use serde::{Deserialize, Serialize};
@@ -225,6 +226,58 @@ impl AlertView {
     pub fn expired_at(&self, now: WallMs) -> bool {
         self.expires.is_some_and(|expires| expires <= now)
     }
+
+    /// Returns whether sensors and blocklists may act on `indicator` at `now`. Every output uses this rule.
+    ///
+    /// `for_exercise` selects the consumer's realm: exercises if true, and real operations otherwise.
+    #[must_use]
+    pub fn is_actionable(&self, indicator: &Indicator, now: WallMs, for_exercise: bool) -> bool {
+        self.actionable_period(indicator, for_exercise).is_some_and(|period| period.contains(&now))
+    }
+
+    /// Returns the period in which [`is_actionable`](Self::is_actionable) holds unless the alert changes, or `None` if
+    /// it never does. A period without an end lasts until `WallMs(u64::MAX)`.
+    #[must_use]
+    pub fn actionable_period(&self, indicator: &Indicator, for_exercise: bool) -> Option<Range<WallMs>> {
+        let end = indicator.valid_until.into_iter().chain(self.expires).min().unwrap_or(WallMs(u64::MAX));
+        let period = indicator.valid_from.unwrap_or_default()..end;
+        let applies = self.status == AlertStatus::Active && self.exercise.is_some() == for_exercise;
+        (applies && !self.is_context(indicator) && !period.is_empty()).then_some(period)
+    }
+
+    /// Returns whether `indicator` is only information for analysts, because of its detection flag or the alert's
+    /// handling.
+    #[must_use]
+    pub fn is_context(&self, indicator: &Indicator) -> bool {
+        // An attacker can notice a block, so the Permissible Actions Protocol allows one only from PAP:GREEN.
+        let forbids =
+            |rule: &Handling| matches!(rule, Handling::NoAutomatedAction | Handling::PapAmber | Handling::PapRed);
+        indicator.to_ids == Some(false) || self.handling.iter().any(forbids)
+    }
+
+    /// Returns which kinds of optional content the alert has.
+    #[must_use]
+    pub fn contents(&self) -> Contents {
+        Contents {
+            has_indicators: self.indicators_total > 0 || !self.indicators.is_empty() || !self.parts.is_empty(),
+            has_vulnerabilities: !self.vulnerabilities.is_empty(),
+            has_instruction: self.instruction.is_some(),
+            has_annotations: !(self.timeline.is_empty() && self.translations.is_empty() && self.countries.is_empty()),
+        }
+    }
+}
+
+/// The kinds of optional content that an alert has, so that a filter can skip it without reading it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Contents {
+    /// Whether the alert has indicators.
+    pub has_indicators: bool,
+    /// Whether the alert has vulnerability ids.
+    pub has_vulnerabilities: bool,
+    /// Whether the alert has an instruction.
+    pub has_instruction: bool,
+    /// Whether the alert has a timeline, translations or countries.
+    pub has_annotations: bool,
 }
 
 /// A member's response to an alert.
