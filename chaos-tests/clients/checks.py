@@ -8,6 +8,10 @@ BEYOND_SCHEMAS = (
     "is a duplicate of ",  # elements with the same key
     "is before ",  # an end time before its start time
     "is not a known time zone",
+    # Indicator values that are invalid for their type.
+    "is not an IP address or network", "is not a domain name", "is not a URL", "is not an e-mail address",
+    "is not a hash of", "is not a file name", "is not of the form",
+    "is not a valid address, domain name, URL or hash",
     "must include UA",  # the owner must be one of the writers
     "must be 0 when kind is not-seen",
     "is required when tlp is",  # a TLP label that requires an audience

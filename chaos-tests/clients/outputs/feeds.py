@@ -111,7 +111,16 @@ def feeds_reflect_updates_cancellation_and_expiry():
 
 def misp_feed_supports_all_types_and_large_alerts():
     kinds = [kind for kind in pymisp.MISPEvent().describe_types["types"] if " " not in kind] + ["made-up"]
-    items = [{"iid": f"i{n}", "type": kinds[n % len(kinds)], "value": f"value-{n}"} for n in range(1500)]
+    digits = {"md5": 32, "sha1": 40, "sha224": 56, "sha256": 64, "sha384": 96, "sha512": 128, "sha3-256": 64, "sha3-512": 128}
+
+    def value(kind, n):
+        valid = {name: f"{n:0{count}x}" for name, count in digits.items()} | {"port": "443", "url": f"https://{n}.example/"}
+        valid |= dict.fromkeys(("ip", "ip-src", "ip-dst"), f"2001:db8::1:{n + 1:x}")
+        valid |= dict.fromkeys(("domain", "hostname"), f"{n}.example")
+        valid |= dict.fromkeys(("email", "email-src", "email-dst"), f"{n}@bad.example")
+        return "|".join(valid.get(part, f"value-{n}") for part in kind.split("|"))
+
+    items = [{"iid": f"i{n}", "type": kinds[n % len(kinds)], "value": value(kinds[n % len(kinds)], n)} for n in range(1500)]
     assert {item.value for item in misp_event(publish(indicators=items)).attributes} == {item["value"] for item in items}
 
 

@@ -19,7 +19,7 @@ FULL = {
     "body": "What is known.", "instruction": "Patch now.", "urgency": "immediate", "certainty": "observed",
     "effective": "2026-01-02T03:04:05.000Z", "onset": "2026-01-01T00:00:00.000Z", "expires": "2099-01-01T00:00:00.000Z",
     "translations": {"uk": {"title": "Шлюзи під загрозою", "body": "Що відомо."}},
-    "classification": ["cwe:CWE-78"], "handling": ["pap:amber"], "actions": ["patch"],
+    "classification": ["cwe:CWE-78"], "handling": ["pap:green"], "actions": ["patch"],
     "references": [{"source": "CERT", "url": "https://cert.example/1"}], "vulnerabilities": ["CVE-2026-12345"],
     "timeline": [{"at": "2026-01-01T06:00:00.000Z", "author": "Desk", "text": "First seen."}],
     "indicators": [

@@ -42,7 +42,7 @@ def blocked_by_misp(objects):
 
 def stix_tools_parse_every_collection():
     alert = publish(**FULL)
-    sightings = [{"id": "s1", "of": "a", "count": 3, "kind": "seen"}]
+    sightings = [{"id": "s1", "of": "a", "count": 3, "kind": "seen"}, {"id": "s2", "of": "c", "kind": "false-positive"}]
     call("PUT", f"/alerts/{alert}/response", {"acknowledged": {"by": "Desk"}, "agreement": "agree", "sightings": sightings})
     call("POST", "/contacts", {"name": "Duty desk", "role": "duty-officer", "emails": [{"address": "duty@cert.example"}]})
     for alias, last in (("responses", "opinion"), ("sightings", "sighting"), ("roster", "identity")):
@@ -58,6 +58,8 @@ def responses_match_medallion():
         return [item for item in page.get("objects", []) if not item["id"].startswith("extension-definition")]
 
     objects, manifest = (compared(send("GET", ALERTS + part).json()) for part in ("objects/", "manifest/"))
+    # medallion needs a timestamp in every object, but observables have none.
+    objects = [item if "created" in item else item | {"modified": entry["version"]} for item, entry in zip(objects, manifest)]
     collection = send("GET", ALERTS).json() | {"objects": objects, "manifest": manifest}
     root = {"information": send("GET", "/api/ops/").json(), "status": [], "collections": [collection]}
     pathlib.Path("data.json").write_text(json.dumps({"/discovery": {"title": "Oracle"}, "ops": root}))
@@ -156,7 +158,7 @@ class Poller:
         for item in page.get("objects", []):
             for field, value in item.items():
                 assert not field.endswith(("_ref", "_refs")) or set(value if field[-1] == "s" else [value]) <= self.objects.keys()
-            if item["id"] not in self.objects or item.get("modified", "") > self.objects[item["id"]].get("modified", ""):
+            if item["id"] not in self.objects or "created" not in item or item.get("modified", "") > self.objects[item["id"]].get("modified", ""):
                 self.objects[item["id"]] = item
         self.query["next"] = page.get("next") if self.strategy != "dates" else None
         if page and not self.query["next"]:
@@ -184,7 +186,9 @@ def pollers_converge_during_concurrent_writes():
             poller.poll()
     expected = Poller("dates", 1000).finish()
     assert sum(item.get("name", "").endswith(".large.example") for item in expected.values()) == 1100
-    assert all(poller.finish() == expected for poller in pollers)
+    for poller in pollers:
+        # STIX cannot withdraw an observable, so a poller keeps those of removed context values.
+        assert {key: item for key, item in poller.finish().items() if "created" in item or key in expected} == expected
 
 
 stix_tools_parse_every_collection()

@@ -126,7 +126,8 @@ fn synthetic_changes() -> Vec<Vec<u8>> {
             pick(&["domain", "ip-dst", "sha256", "url", "ipv4-addr"]),
             pick(&["patch", "isolate", "monitor", "report-sightings"]),
         );
-        let draft = vatra_model::draft::AlertDraft::from_json(line.as_bytes()).expect("the synthetic draft is valid");
+        // The values do not match their types, so the draft is not normalised.
+        let draft: vatra_model::draft::AlertDraft = serde_json::from_str(&line).expect("the synthetic draft is valid");
         let create =
             draft.into_create(member(number), [number as u8; 16]).expect("the synthetic draft fits in one change");
         changes.push(Change::Create(create).encode());

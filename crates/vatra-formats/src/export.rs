@@ -3,6 +3,7 @@
 //! Documents are derived from the record's view on every request and are never stored. See
 //! `docs/integrations/taxii-and-feeds.md` for the field mapping of each format.
 
+pub mod blocklist;
 pub mod cap;
 pub mod csaf;
 pub mod misp;
@@ -18,7 +19,7 @@ use serde_json::Value;
 use sha2::{Digest, Sha256};
 use uuid::{Builder, Uuid};
 use vatra_model::schema::alert_elements::Indicator;
-use vatra_model::schema::enums::{AlertStatus, Handling, Sector, Tlp};
+use vatra_model::schema::enums::{AlertStatus, Sector, Tlp};
 use vatra_model::view::AlertView;
 use vatra_model::{MemberCode, RecordId, WallMs};
 
@@ -101,16 +102,17 @@ impl Publication<'_> {
         }
     }
 
-    /// Returns whether sensors and block lists may act on `indicator`, or `None` if the alert does not specify it.
-    fn is_for_detection(&self, indicator: &Indicator) -> Option<bool> {
-        if self.has_ended()
-            || self.alert.exercise.is_some()
-            || self.alert.handling.contains(&Handling::NoAutomatedAction)
-        {
-            Some(false)
-        } else {
-            indicator.to_ids
-        }
+    /// Returns the time for which the document is written. It is that of the latest change, so that a document changes
+    /// only together with its version.
+    fn time(&self) -> WallMs {
+        self.history.modified.max(self.history.last_revision())
+    }
+
+    /// Returns the detection flag of `indicator` at `at`.
+    ///
+    /// Platforms pass documents on to real sensors, so the flag is never set in an exercise.
+    fn is_actionable(&self, indicator: &Indicator, at: WallMs) -> bool {
+        !self.history.is_expired && self.alert.is_actionable(indicator, at, false)
     }
 
     fn uuid(&self, set: &str, key: &str) -> Uuid {
@@ -173,7 +175,7 @@ fn timestamp_prefix(chars: usize, at: WallMs) -> String {
     at.to_string().chars().take(chars).collect()
 }
 
-fn is_cve(id: &str) -> bool {
+pub(crate) fn is_cve(id: &str) -> bool {
     let is_number = |text: &str| text.len() >= 4 && text.bytes().all(|byte| byte.is_ascii_digit());
     let parts = id.strip_prefix("CVE-").and_then(|rest| rest.split_once('-'));
     parts.is_some_and(|(year, number)| year.len() == 4 && is_number(year) && is_number(number))

@@ -7,7 +7,8 @@
 //!
 //! Rules common to all formats:
 //! - **External ID.** Every draft has an ID that depends only on the item: `kev:<CVE>`, `misp:<uuid>`, the STIX ID or
-//!   `csaf:<namespace>:<id>`. An NDJSON line uses its `external_id`, or else `line:` and a hash of the line. A newer
+//!   `csaf:<namespace>:<id>`. An NDJSON line uses its `external_id`, or else `line:` and a hash of the line, and
+//!   a list of indicators uses `list:<file name>`. A newer
 //!   version of an item has the same ID; the caller is responsible for updating the existing alert.
 //! - **Determinism.** An item produces the same draft regardless of the order of its parts and of the rest of the file,
 //!   so the caller can detect changes at the source by comparing drafts. For the same reason, rewording any text that
@@ -33,12 +34,13 @@ mod detect;
 mod json;
 mod kev;
 mod label;
+mod list;
 mod misp;
 mod ndjson;
 pub(crate) mod patterns;
 mod sectors;
 mod stix;
-mod text;
+pub(crate) mod text;
 mod timestamps;
 
 use std::collections::BTreeMap;
@@ -70,11 +72,16 @@ pub enum Format {
     Stix,
     /// A CSAF 2.0 security advisory.
     Csaf,
+    /// A list with one indicator per line.
+    List,
+    /// A table of indicators, delimited by commas, semicolons or tabs.
+    Csv,
 }
 
 impl Format {
     /// All supported formats.
-    pub const ALL: [Format; 5] = [Format::Ndjson, Format::Kev, Format::Misp, Format::Stix, Format::Csaf];
+    pub const ALL: [Format; 7] =
+        [Format::Ndjson, Format::Kev, Format::Misp, Format::Stix, Format::Csaf, Format::List, Format::Csv];
 
     /// Returns the name of the format, as used on the command line.
     #[must_use]
@@ -85,6 +92,8 @@ impl Format {
             Format::Misp => "misp",
             Format::Stix => "stix",
             Format::Csaf => "csaf",
+            Format::List => "list",
+            Format::Csv => "csv",
         }
     }
 }
@@ -97,7 +106,7 @@ impl fmt::Display for Format {
 
 /// Error returned when a string is not the name of a [`Format`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[error("unknown format: expected ndjson, kev, misp, stix or csaf")]
+#[error("unknown format: expected ndjson, kev, misp, stix, csaf, list or csv")]
 pub struct ParseFormatError;
 
 impl std::str::FromStr for Format {
@@ -130,6 +139,8 @@ pub struct ImportDefaults {
     pub audience: Option<Vec<String>>,
     /// Whether to accept MISP events that their source has not published.
     pub include_unpublished: bool,
+    /// Name of the file without its directory. It becomes the title of an alert that has only indicators.
+    pub file_name: Option<String>,
 }
 
 /// The result of importing one item of a file.
@@ -143,6 +154,8 @@ pub struct Imported {
     pub source_modified: Option<WallMs>,
     /// The imported content, or the reason why the item was rejected.
     pub result: Result<ImportedItem, ImportProblem>,
+    /// Descriptions of the first 100 indicators that were left out as invalid. [`Importer::skipped`] counts all.
+    pub invalid_indicators: Vec<String>,
 }
 
 /// The content of a successfully imported item.
@@ -252,6 +265,7 @@ pub fn import<'a>(bytes: &'a [u8], format: Format, defaults: &'a ImportDefaults)
             Format::Misp => Box::new(misp::read(bytes, defaults)),
             Format::Stix => stix::read(bytes, defaults),
             Format::Csaf => Box::new(csaf::read(bytes, defaults)),
+            Format::List | Format::Csv => Box::new(list::Reader { bytes: Some(bytes), format, defaults }),
         }
     };
     Importer { source, skipped: BTreeMap::new(), seen: BTreeMap::new() }
@@ -343,7 +357,31 @@ impl fmt::Debug for Importer<'_> {
 
 impl Imported {
     pub(crate) fn rejected(location: ItemLocation, problem: ImportProblem) -> Imported {
-        Imported { location, external_id: String::new(), source_modified: None, result: Err(problem) }
+        Imported::new(location, String::new(), None, Err(problem))
+    }
+
+    pub(crate) fn withdrawn(
+        location: ItemLocation,
+        external_id: String,
+        at: Option<WallMs>,
+        reason: Option<String>,
+    ) -> Imported {
+        let result = Ok(ImportedItem::Withdrawn { reason });
+        Imported { location, external_id, source_modified: at, result, invalid_indicators: Vec::new() }
+    }
+
+    /// Finishes a draft, and reports its invalid indicators in the result and in `skipped`.
+    pub(crate) fn built(
+        location: ItemLocation,
+        external_id: String,
+        mut builder: Result<builder::DraftBuilder, ImportProblem>,
+        defaults: &ImportDefaults,
+        skipped: &mut BTreeMap<String, usize>,
+    ) -> Imported {
+        let invalid_indicators = builder.as_mut().map(|builder| builder.report_invalid(skipped)).unwrap_or_default();
+        let result = builder.and_then(|builder| builder.finish(defaults));
+        let modified = result.as_ref().ok().and_then(|draft| draft.source_modified);
+        Imported { invalid_indicators, ..Imported::new(location, external_id, modified, result) }
     }
 
     /// Creates the result for an item that produced a draft or a problem.
@@ -354,6 +392,6 @@ impl Imported {
         result: Result<AlertDraft, ImportProblem>,
     ) -> Imported {
         let result = result.map(|draft| ImportedItem::Alert(Box::new(draft)));
-        Imported { location, external_id, source_modified, result }
+        Imported { location, external_id, source_modified, result, invalid_indicators: Vec::new() }
     }
 }

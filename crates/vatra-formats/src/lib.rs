@@ -7,6 +7,8 @@
 //! | MISP core format | yes | [`export::misp`] |
 //! | STIX 2.1 | yes, also 2.0 | [`export::stix`] |
 //! | CSAF 2.0 | yes, also 2.1 | [`export::csaf`] |
+//! | Lists of indicators | plain text and CSV | [`export::blocklist`] |
+//! | Free text | [`indicators::extract`] | |
 //! | CAP 1.2 and its Atom feed | | [`export::cap`] |
 //! | vCard 4.0 | | [`export::vcard`] |
 //!
@@ -47,6 +49,7 @@
 
 pub mod export;
 pub mod import;
+pub mod indicators;
 
 pub use import::{
     Catalogue, Format, ImportDefaults, ImportProblem, Imported, ImportedItem, Importer, ItemLocation, ProblemCause,

@@ -36,7 +36,7 @@ fn timestamp(text: &str) -> Option<WallUs> {
 }
 
 pub(super) fn version_of(object: &Value) -> &str {
-    object["modified"].as_str().or(object["created"].as_str()).unwrap_or_default()
+    vatra_formats::export::stix::version(object)
 }
 
 impl Query {

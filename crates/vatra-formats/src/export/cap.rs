@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use vatra_model::WallMs;
-use vatra_model::schema::enums::{Action, AlertStatus, Tlp};
+use vatra_model::schema::enums::{Action, AlertStatus, Handling, Tlp};
 
 use super::{
     Publication, Publisher, classification, encode_uri, named_uuid, sector_names, timestamp_prefix, tlp_label,
@@ -95,10 +95,12 @@ fn info(publication: Publication<'_>, lang: Option<&str>, title: &str, body: Opt
     let response = |action: &Action| match action {
         Action::Monitor => "Monitor",
         Action::AcknowledgeBy | Action::ReportSightings => "Assess",
+        Action::Patch | Action::Isolate if alert.handling.contains(&Handling::NoAutomatedAction) => "Assess",
         Action::Patch | Action::Isolate => "Execute",
     };
     let responses = match alert.status {
         AlertStatus::Resolved => BTreeSet::from(["AllClear"]),
+        _ if publication.has_ended() => BTreeSet::from(["None"]),
         _ => alert.actions.iter().map(response).collect(),
     };
     let urgency = if publication.has_ended() { Some("past") } else { alert.urgency.map(|word| word.as_str()) };

@@ -96,9 +96,10 @@ fn attributes(publication: Publication<'_>) -> Vec<Value> {
     for item in &alert.indicators {
         let (misp_type, value) = attribute_type_and_value(item);
         let mut entry = attribute(("indicators", &item.iid), &misp_type, &value);
-        entry["to_ids"] = publication.is_for_detection(item).unwrap_or(false).into();
-        entry["comment"] = (misp_type == "other").then_some(&*item.kind).into();
-        (entry["first_seen"], entry["last_seen"]) = (json!(item.valid_from), json!(item.valid_until));
+        entry["to_ids"] = publication.is_actionable(item, publication.time()).into();
+        let comment = (misp_type == "other").then_some(&*item.kind).into_iter().chain(item.comment.as_deref());
+        entry["comment"] = Vec::from_iter(comment).join(": ").into();
+        (entry["first_seen"], entry["last_seen"]) = (json!(item.first_seen), json!(item.last_seen));
         all.push(entry);
     }
     // MISP keeps an attribute that is merely absent from the event, so removed elements need explicit tombstones.
@@ -167,6 +168,16 @@ mod tests {
     fn events_match_golden_files() {
         assert_snapshot!("active", pretty(event(Fixture::active().publication())));
         assert_snapshot!("cancelled", pretty(event(Fixture::cancelled().publication())));
+    }
+
+    #[test]
+    fn detection_flag_follows_the_rule() {
+        let mut fixture = Fixture::active();
+        fixture.alert.indicators[0].valid_until = Some(fixture.history.created);
+        fixture.alert.indicators[2].to_ids = None;
+        let flags =
+            Vec::from_iter(attributes(fixture.publication()).iter().map(|attribute| attribute["to_ids"] == true));
+        assert_eq!(flags[2..5], [false, false, true]);
     }
 
     #[test]

@@ -2,25 +2,56 @@
 //!
 //! In every returned list, an object follows the objects that it references.
 
+pub(crate) mod indicators;
 mod shared;
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 use vatra_model::schema::alert_elements::{Indicator, Keyed};
-use vatra_model::schema::enums::{AlertKind, ContactStatus, Handling, Party, SightingKind, Tlp};
-use vatra_model::view::ContactView;
+use vatra_model::schema::enums::{AlertKind, ContactStatus, Handling, Party, Tlp};
+use vatra_model::view::{ContactView, Contents};
 use vatra_model::{MemberCode, RecordId};
 
 pub use self::shared::all_shared;
 use super::{
     History, Publication, Publisher, classification, element_uuid, encode_uri, is_cve, record_uuid, strip_empty,
 };
-use crate::import::patterns::{from_observable, quote};
 
 /// A STIX object. Objects that almost every record references are built once and borrowed.
 pub type Object = Cow<'static, Value>;
+
+/// All types of object that [`responses`] can return.
+pub const RESPONSE_TYPES: &[&str] = &["extension-definition", "identity", "marking-definition", "note", "opinion"];
+/// All types of object that [`sightings`] can return.
+pub const SIGHTING_TYPES: &[&str] = &["extension-definition", "identity", "marking-definition", "sighting"];
+/// All types of object that [`contact`] can return.
+pub const CONTACT_TYPES: &[&str] = &["extension-definition", "identity", "marking-definition"];
+
+/// Returns whether [`alert`] can return an object of this type for an alert with the given contents.
+///
+/// Pass `None` for an alert that may have, or may have had, anything: removed elements are exported as withdrawn.
+#[must_use]
+pub fn may_contain_type(object_type: &str, contents: Option<Contents>) -> bool {
+    match object_type {
+        "extension-definition" | "identity" | "marking-definition" | "report" => true,
+        "indicator" | "domain-name" | "email-addr" | "file" | "ipv4-addr" | "ipv6-addr" | "url" => {
+            contents.is_none_or(|contents| contents.has_indicators)
+        }
+        "vulnerability" => contents.is_none_or(|contents| contents.has_vulnerabilities),
+        "course-of-action" => contents.is_none_or(|contents| contents.has_instruction),
+        "language-content" | "location" | "note" => contents.is_none_or(|contents| contents.has_annotations),
+        _ => false,
+    }
+}
+
+/// Returns the TAXII version of an exported object. Observables have no timestamps, so theirs is in the extension.
+#[must_use]
+pub fn version(object: &Value) -> &str {
+    let times = [&object["modified"], &object["created"], &object["extensions"][shared::EXTENSION]["modified"]];
+    times.into_iter().find_map(Value::as_str).unwrap_or_default()
+}
 
 /// Builder for the STIX objects of one record, with the properties that they share.
 struct ObjectListBuilder<'a> {
@@ -30,6 +61,7 @@ struct ObjectListBuilder<'a> {
     markings: Vec<Value>,
     author: Value,
     is_revoked: bool,
+    has_opencti_definition: bool,
 }
 
 impl<'a> ObjectListBuilder<'a> {
@@ -44,7 +76,15 @@ impl<'a> ObjectListBuilder<'a> {
         list.extend(handling.iter().copied().map(shared::handling).map(Cow::Owned));
         let markings = list.iter().map(|marking| marking["id"].clone()).collect();
         list.extend(shared::EXTENSION_OBJECTS.iter().map(Cow::Borrowed));
-        ObjectListBuilder { list, record, history, markings, author: Value::Null, is_revoked }
+        ObjectListBuilder {
+            list,
+            record,
+            history,
+            markings,
+            author: Value::Null,
+            is_revoked,
+            has_opencti_definition: false,
+        }
     }
 
     fn for_alert(publication: Publication<'a>) -> ObjectListBuilder<'a> {
@@ -65,6 +105,12 @@ impl<'a> ObjectListBuilder<'a> {
 
     /// Appends the object for one element of the record, filling in the common properties, and returns its ID.
     fn add(&mut self, kind: &str, set: &str, key: &str, mut fields: Value) -> Value {
+        if fields["x_opencti_detection"].is_boolean() || fields["x_opencti_negative"].is_boolean() {
+            fields["extensions"][shared::OPENCTI_EXTENSION] = json!({"extension_type": "toplevel-property-extension"});
+            if !std::mem::replace(&mut self.has_opencti_definition, true) {
+                self.list.push(Cow::Borrowed(&shared::OPENCTI_DEFINITION));
+            }
+        }
         fields["type"] = kind.into();
         fields["spec_version"] = "2.1".into();
         fields["id"] = format!("{kind}--{}", element_uuid(self.record, set, key)).into();
@@ -110,22 +156,12 @@ pub fn alert(publication: Publication<'_>) -> Vec<Object> {
         let fields = json!({"name": format!("What to do about {}", alert.code), "description": text});
         refs.push(objects.add("course-of-action", "instruction", "", fields));
     }
-    for item in &alert.indicators {
-        let fields = if publication.is_cancelled() {
-            withdrawn_indicator(publication, &item.iid)
-        } else {
-            indicator(publication, item)
-        };
-        refs.push(objects.add("indicator", "indicators", &item.iid, fields));
-    }
-    for (set, key) in history.removed.iter().filter(|(set, _)| set == "indicators") {
-        refs.push(objects.add("indicator", set, key, withdrawn_indicator(publication, key)));
-    }
+    let context = indicators::add(&mut objects, publication, &mut refs);
     // STIX requires a non-empty `object_refs`.
     if refs.is_empty() {
         refs.push(objects.author.clone());
     }
-    let report = objects.add("report", "", "", report(publication, refs));
+    let report = objects.add("report", "", "", report(publication, refs, &context));
     for entry in &alert.timeline {
         let created = if entry.at <= history.modified { entry.at } else { history.created };
         let fields =
@@ -154,7 +190,7 @@ pub fn alert(publication: Publication<'_>) -> Vec<Object> {
     objects.list
 }
 
-fn report(publication: Publication<'_>, refs: Vec<Value>) -> Value {
+fn report(publication: Publication<'_>, refs: Vec<Value>, context: &[&Indicator]) -> Value {
     let alert = publication.alert;
     let kind = match alert.kind {
         AlertKind::Incident | AlertKind::Outage => "incident",
@@ -181,44 +217,13 @@ fn report(publication: Publication<'_>, refs: Vec<Value>) -> Value {
         "severity": alert.severity, "urgency": alert.urgency, "certainty": alert.certainty, "audience": alert.audience,
         "onset": alert.onset, "expires": alert.expires, "actions": alert.actions, "attachments": alert.attachments,
         "supersedes": alert.supersedes, "related": alert.related, "indicators_total": alert.indicators_total,
-        "conflict": !alert.conflicts.is_empty(),
+        "conflict": !alert.conflicts.is_empty(), "context": context,
     });
     json!({
         "name": publication.title(), "description": alert.body, "report_types": [kind], "lang": alert.lang,
         "published": alert.effective.unwrap_or(publication.history.created), "confidence": alert.confidence,
         "labels": labels, "external_references": references, "object_refs": refs, "extensions": extension(extension_fields),
     })
-}
-
-fn indicator(publication: Publication<'_>, item: &Indicator) -> Value {
-    let (kind, value) = (item.kind.as_str(), item.value.as_deref().unwrap_or_default());
-    let (language, pattern) = match item.pattern.clone().or_else(|| from_observable(kind, value)) {
-        Some(pattern) => ("stix", pattern),
-        None if matches!(kind, "pcre" | "sigma" | "snort" | "suricata" | "yara") => (kind, value.to_owned()),
-        None => ("stix", format!("[x-vatra-value:kind = {} AND x-vatra-value:value = {}]", quote(kind), quote(value))),
-    };
-    let from = item.valid_from.unwrap_or(publication.history.created);
-    let ends = [
-        item.valid_until,
-        publication.alert.expires,
-        publication.has_ended().then(|| publication.history.last_revision()),
-    ];
-    json!({
-        "name": item.value.as_ref().filter(|_| language == "stix").unwrap_or(&item.iid), "pattern": pattern,
-        "pattern_type": language, "valid_from": from,
-        "labels": publication.alert.exercise.as_ref().map(|exercise| [format!("exercise:{}", exercise.name)]),
-        "valid_until": ends.into_iter().flatten().min().map(|until| until.max(from.plus(1))),
-        "extensions": extension(json!({"iid": item.iid, "to_ids": publication.is_for_detection(item)})),
-    })
-}
-
-/// Returns a new version of an indicator whose pattern matches nothing (`.invalid`, RFC 6761 section 6.4).
-///
-/// Some consumers ignore both `revoked` and `valid_until`, and would otherwise keep blocking the original value.
-fn withdrawn_indicator(publication: Publication<'_>, iid: &str) -> Value {
-    let pattern = format!("[domain-name:value = '{}.withdrawn.invalid']", publication.uuid("indicators", iid));
-    let from = publication.history.created;
-    json!({"name": "Withdrawn", "pattern": pattern, "pattern_type": "stix", "valid_from": from, "valid_until": from.plus(1)})
 }
 
 /// Returns a note for each member's response to an alert, and an opinion for each response that includes one.
@@ -255,6 +260,8 @@ pub fn responses(publication: Publication<'_>) -> Vec<Object> {
 
 /// Returns the members' sightings of an alert or its indicators. A sighting that a later one replaces is marked as
 /// revoked.
+///
+/// A negative sighting has `x_opencti_negative`, and a count of 0 for consumers that do not know this property.
 pub fn sightings(publication: Publication<'_>) -> Vec<Object> {
     let Publication { alert, publisher, .. } = publication;
     let mut with_sightings = alert.responses.iter().filter(|(_, response)| !response.sightings.is_empty()).peekable();
@@ -262,19 +269,27 @@ pub fn sightings(publication: Publication<'_>) -> Vec<Object> {
         return Vec::new();
     }
     let mut objects = ObjectListBuilder::for_alert(publication);
+    // A sighting cannot refer to an observable, so that of a context value refers to the report.
+    let indicators =
+        BTreeSet::from_iter(alert.indicators.iter().filter(|item| !alert.is_context(item)).map(|item| &item.iid));
     for (member, response) in with_sightings {
         objects.set_author(publisher, *member);
         for sighting in &response.sightings {
-            let of = sighting.of.as_ref().filter(|iid| alert.indicators.iter().any(|candidate| candidate.iid == **iid));
+            let of = sighting.of.as_ref().filter(|iid| indicators.contains(iid));
             let of = of.map_or_else(
                 || report_id(alert.id),
                 |iid| format!("indicator--{}", publication.uuid("indicators", iid)),
             );
-            let count = if sighting.kind == Some(SightingKind::NotSeen) { Some(0) } else { sighting.count };
+            let is_negative = !sighting.is_positive();
+            let count = if is_negative { Some(0) } else { sighting.count };
             let fields = json!({
                 "sighting_of_ref": of, "first_seen": sighting.first_seen, "last_seen": sighting.last_seen, "count": count,
                 "where_sighted_refs": [objects.author], "description": sighting.kind,
-                "extensions": extension(json!({"iid": sighting.id, "where": sighting.location, "source": sighting.source})),
+                "x_opencti_negative": is_negative.then_some(true),
+                "extensions": extension(json!({
+                    "iid": sighting.id, "observed": sighting.of, "where": sighting.location, "source": sighting.source,
+                    "count": sighting.count.filter(|_| is_negative),
+                })),
             });
             objects.is_revoked = publication.is_cancelled()
                 || response.sightings.iter().any(|later| later.replaces.as_ref() == Some(&sighting.id));
@@ -328,6 +343,56 @@ mod tests {
     fn responses_and_sightings_match_golden_files() {
         assert_snapshot!("responses", pretty(responses(Fixture::active().publication())));
         assert_snapshot!("sightings", pretty(sightings(Fixture::active().publication())));
+    }
+
+    #[test]
+    fn context_values_are_never_live_indicators() {
+        let mut fixture = Fixture::active();
+        fixture.alert.handling.push(Handling::NoAutomatedAction);
+        fixture.history.removed.clear();
+        let of_type = |fixture: &Fixture, kind: &str| {
+            Vec::from_iter(alert(fixture.publication()).into_iter().filter(|object| object["type"] == kind))
+        };
+        let withdrawn = of_type(&fixture, "indicator");
+        assert!(withdrawn.len() == 3 && withdrawn.iter().all(|object| object["name"] == "Withdrawn"));
+        fixture.history.revisions.truncate(1);
+        assert!(of_type(&fixture, "indicator").is_empty());
+        assert_eq!(of_type(&fixture, "domain-name")[0]["value"], "update.example");
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn every_object_has_a_predicted_type_a_version_and_valid_references(
+            keep: [bool; 9],
+            value in "192\\.0\\.2\\.1|2001:db8::/32|a\\.example|http://a\\.example/|a@a\\.example|[a-f]{32}|[a-f]{56}|a\\.example:1",
+        ) {
+            let mut fixture = if keep[0] { Fixture::active() } else { Fixture::cancelled() };
+            let (view, history) = (&mut fixture.alert, &mut fixture.history);
+            view.indicators[1] = Indicator { iid: "i-2".into(), value: Some(value), to_ids: Some(false), ..Indicator::default() };
+            view.indicators[1].normalize().unwrap();
+            view.indicators.retain(|_| keep[1]);
+            view.indicators_total = view.indicators.len() as u64;
+            view.vulnerabilities.retain(|_| keep[2]);
+            view.instruction.take_if(|_| !keep[3]);
+            view.timeline.retain(|_| keep[4]);
+            view.translations.retain(|_, _| keep[5]);
+            view.countries.retain(|_| keep[6]);
+            history.revisions.truncate(1 + usize::from(keep[7]));
+            history.removed.extend(["timeline", "instruction"].map(|set| (set.to_owned(), "old".to_owned())));
+            history.removed.retain(|_| keep[8]);
+            let (contents, publication) = ((!keep[8]).then(|| fixture.alert.contents()), fixture.publication());
+            let objects = alert(publication);
+            let kind = |object: &Object| object["type"].as_str().unwrap().to_owned();
+            assert!(objects.iter().all(|object| may_contain_type(&kind(object), contents) && !version(object).is_empty()));
+            for target in sightings(publication).iter().filter_map(|object| object.get("sighting_of_ref")) {
+                assert!(objects.iter().any(|object| object["id"] == *target));
+            }
+            let roster = contact(&fixtures::contact(), publication.history, publication.publisher);
+            for (list, types) in [(responses(publication), RESPONSE_TYPES), (sightings(publication), SIGHTING_TYPES), (roster, CONTACT_TYPES)] {
+                assert!(list.iter().all(|object| types.contains(&&*kind(object))));
+            }
+            assert!(!may_contain_type("indicator", Some(Contents::default())) && !may_contain_type("malware", None));
+        }
     }
 
     #[test]

@@ -13,7 +13,7 @@ use vatra_model::schema::{INDICATORS_TOTAL_MAX, LINE_CHARS_MAX, check};
 use vatra_model::{Class, MemberCode, WallMs};
 
 use crate::import::text::{self, push_paragraph};
-use crate::import::{ImportDefaults, ImportProblem};
+use crate::import::{ImportDefaults, ImportProblem, patterns};
 
 /// Maximum size of an imported body including its closing notes, in bytes. The whole change is limited to 64 KiB.
 const BODY_BYTES_MAX: usize = 28 * 1024;
@@ -29,6 +29,8 @@ const REMARK_CHARS_MAX: usize = 300;
 const TIMELINE_TEXT_BYTES_MAX: usize = 1024;
 /// Maximum size of a translated body, in bytes.
 const TRANSLATION_BYTES_MAX: usize = 4 * 1024;
+/// Maximum number of invalid indicators of one item that are described.
+const INVALID_LISTED_MAX: usize = 100;
 
 // These limits share the 256 values that a `Create` change can carry. Indicators are exempt, because they can be split
 // into separate parts.
@@ -66,6 +68,8 @@ pub(crate) struct DraftBuilder {
     vulnerabilities: BTreeSet<String>,
     indicators: Vec<RankedIndicator>,
     invalid_indicators: usize,
+    /// Descriptions of the first invalid indicators.
+    invalid_listed: Vec<String>,
     timeline: BTreeMap<String, TimelineEntry>,
     translations: BTreeMap<String, Translation>,
     /// Whether the source supplied only part of the item.
@@ -111,6 +115,7 @@ impl DraftBuilder {
             vulnerabilities: BTreeSet::new(),
             indicators: Vec::new(),
             invalid_indicators: 0,
+            invalid_listed: Vec::new(),
             timeline: BTreeMap::new(),
             translations: BTreeMap::new(),
             is_partial: false,
@@ -194,21 +199,55 @@ impl DraftBuilder {
         }
     }
 
-    /// Adds an indicator. An invalid indicator is counted and dropped.
+    /// Normalises and adds an indicator. An invalid indicator is counted and dropped.
     pub(crate) fn add_indicator(&mut self, indicator: Indicator) {
         self.push_ranked(indicator, false);
     }
 
-    /// Adds an observed value as an indicator. An explicit indicator with the same value takes precedence.
+    /// Adds an observed value as context. An explicit indicator with the same value takes precedence.
     pub(crate) fn add_observable(&mut self, indicator: Indicator) {
-        self.push_ranked(indicator, true);
+        self.push_ranked(Indicator { to_ids: Some(false), ..indicator }, true);
     }
 
-    fn push_ranked(&mut self, indicator: Indicator, observed: bool) {
-        match indicator.check() {
-            Ok(()) => self.indicators.push(RankedIndicator { observed, indicator }),
-            Err(_) => self.invalid_indicators += 1,
+    fn push_ranked(&mut self, mut indicator: Indicator, observed: bool) {
+        let Indicator { first_seen, valid_from, .. } = indicator;
+        indicator.last_seen.take_if(|last| Some(*last) < first_seen);
+        indicator.valid_until.take_if(|until| Some(*until) < valid_from);
+        let (written, is_known) = (indicator.value.clone(), indicator.has_known_type());
+        let pattern_of = |item: &Indicator| patterns::from_observable(&item.kind, item.value.as_deref()?);
+        // A pattern that only repeats the value must follow its normalisation.
+        let repeats_value = |pattern: &str| patterns::parse_simple_pattern(pattern).map(|(_, value)| value) == written;
+        let is_derived = indicator
+            .pattern
+            .as_deref()
+            .is_some_and(|pattern| repeats_value(pattern) || pattern_of(&indicator).as_deref() == Some(pattern));
+        if let Err(error) = indicator.normalize().and_then(|()| indicator.check()) {
+            return self.reject_indicator(&format!("{} {}", error.field, error.problem));
         }
+        if is_known && is_derived && indicator.value != written {
+            indicator.pattern = pattern_of(&indicator);
+        }
+        self.indicators.push(RankedIndicator { observed, indicator });
+    }
+
+    /// Counts an invalid indicator. `problem` is a single line that names the field and its value.
+    pub(crate) fn reject_indicator(&mut self, problem: &str) {
+        self.invalid_indicators += 1;
+        if self.invalid_listed.len() < INVALID_LISTED_MAX {
+            self.invalid_listed.push(format!("skipped an indicator: {problem}"));
+        }
+    }
+
+    /// Counts the invalid indicators in `skipped`, and returns the descriptions of the first ones.
+    pub(crate) fn report_invalid(&mut self, skipped: &mut BTreeMap<String, usize>) -> Vec<String> {
+        if self.invalid_indicators > 0 {
+            *skipped.entry("invalid indicator".to_owned()).or_default() += self.invalid_indicators;
+        }
+        std::mem::take(&mut self.invalid_listed)
+    }
+
+    pub(crate) fn has_indicators(&self) -> bool {
+        !self.indicators.is_empty()
     }
 
     /// Adds the source's comment on an indicator, unless it is empty or repeats the value.
@@ -281,11 +320,11 @@ impl DraftBuilder {
     }
 
     /// Removes and returns the indicators, deduplicated by ID and by value. Explicit indicators precede observed
-    /// values, and within each group those with `to_ids` come first.
+    /// values, and within each group those for detection come first.
     fn take_distinct_indicators(&mut self) -> Vec<Indicator> {
         let mut ranked = std::mem::take(&mut self.indicators);
         ranked.sort_by(|a, b| {
-            let order = |r: &RankedIndicator| (r.observed, r.indicator.to_ids != Some(true));
+            let order = |r: &RankedIndicator| (r.observed, r.indicator.to_ids == Some(false));
             order(a).cmp(&order(b)).then_with(|| a.indicator.iid.cmp(&b.indicator.iid))
         });
         let (mut ids, mut values) = (BTreeSet::new(), BTreeSet::new());
@@ -402,6 +441,11 @@ impl DraftBuilder {
         push_paragraph(&mut body, &notes);
         (!body.is_empty()).then_some(body)
     }
+}
+
+/// Converts the source's text to the comment of an indicator.
+pub(crate) fn comment(text: &str) -> Option<String> {
+    Some(text::single_line(text, LINE_CHARS_MAX).text).filter(|line| !line.is_empty())
 }
 
 /// Removes and returns all but the first `count_max` elements of `set`.

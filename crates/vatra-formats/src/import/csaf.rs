@@ -60,7 +60,7 @@ impl FormatReader for Reader<'_> {
         let (external_id, source_modified) = (advisory.external_id.clone(), advisory.released());
         if let Some(reason) = advisory.withdrawal_reason() {
             let result = Ok(ImportedItem::Withdrawn { reason: Some(reason) });
-            return Some(Imported { location, external_id, source_modified, result });
+            return Some(Imported { location, external_id, source_modified, result, invalid_indicators: Vec::new() });
         }
         let builder = advisory.build(self.defaults, skipped);
         let result = builder.and_then(|builder| builder.finish(self.defaults));

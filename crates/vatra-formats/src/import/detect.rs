@@ -1,6 +1,6 @@
 //! Format detection from the first bytes and the name of a file.
 
-use crate::import::Format;
+use crate::import::{Format, list};
 
 /// Number of leading bytes that [`detect`] inspects.
 pub const DETECT_HEAD_BYTES: usize = 64 * 1024;
@@ -11,8 +11,8 @@ const NESTED_STRINGS_MAX: usize = 64;
 /// Detects the format of a file from its first bytes (`head`) and its `name`. Returns `None` if no supported format
 /// matches.
 ///
-/// The extensions `.ndjson` and `.jsonl` are decisive. Otherwise detection uses the keys of the top-level object, or of
-/// the first element if the file is an array.
+/// The extensions `.ndjson`, `.jsonl`, `.csv` and `.tsv` are decisive. Otherwise detection uses the keys of the
+/// top-level object, or of the first element if the file is an array, or the first lines if it is not JSON.
 #[must_use]
 pub fn detect(head: &[u8], name: &str) -> Option<Format> {
     let head = &head[..head.len().min(DETECT_HEAD_BYTES)];
@@ -21,7 +21,10 @@ pub fn detect(head: &[u8], name: &str) -> Option<Format> {
     if lower.ends_with(".ndjson") || lower.ends_with(".jsonl") {
         return Some(Format::Ndjson);
     }
-    let outline = Outline::scan(head)?;
+    if lower.ends_with(".csv") || lower.ends_with(".tsv") {
+        return Some(Format::Csv);
+    }
+    let Some(outline) = Outline::scan(head) else { return list::detect(&String::from_utf8_lossy(head)) };
     let has = |key: &str| outline.keys.iter().any(|(candidate, _)| candidate == key);
     let value =
         |key: &str| outline.keys.iter().find(|(candidate, _)| candidate == key).and_then(|(_, value)| value.as_deref());

@@ -27,7 +27,6 @@ use vatra_model::WallMs;
 use vatra_model::schema::alert_elements::Reference;
 use vatra_model::schema::enums::{AlertKind, Severity, Tlp};
 
-use crate::ImportedItem;
 use crate::import::builder::DraftBuilder;
 use crate::import::json::{Fields, Items, elements, parse_object, scalar};
 use crate::import::label::{self, Label};
@@ -66,16 +65,13 @@ impl FormatReader for Reader<'_> {
                     .with_remedy("publish the event in MISP, or use --include-unpublished if its author agrees");
                 Imported::new(location, external_id, event.modified(), Err(problem))
             }
-            Ok((external_id, event)) if event.tags().vatra_value("status") == Some("cancelled") => Imported {
-                location,
-                external_id,
-                source_modified: event.modified(),
-                result: Ok(ImportedItem::Withdrawn { reason: None }),
-            },
+            Ok((external_id, event)) if event.tags().vatra_value("status") == Some("cancelled") => {
+                Imported::withdrawn(location, external_id, event.modified(), None)
+            }
             Ok((external_id, event)) => {
-                let result = build(&event, &external_id, self.defaults, skipped);
-                let result = result.and_then(|builder| builder.finish(self.defaults));
-                Imported::new(location, external_id, event.modified(), result)
+                let builder = build(&event, &external_id, self.defaults, skipped);
+                let imported = Imported::built(location, external_id, builder, self.defaults, skipped);
+                Imported { source_modified: event.modified(), ..imported }
             }
             Err(problem) => Imported::rejected(location, problem),
         })

@@ -55,6 +55,7 @@ fn parse_line(line: &[u8], defaults: &ImportDefaults) -> Result<AlertDraft, Impo
             ));
         }
         draft.audience = draft.audience.or_else(|| defaults.audience.clone());
+        draft.normalize()?;
         draft.check().map(|()| draft)
     });
     let mut draft = read.map_err(|error| {

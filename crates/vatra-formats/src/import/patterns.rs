@@ -173,7 +173,7 @@ pub(crate) fn from_misp(kind: &str, value: &str) -> Option<String> {
 }
 
 /// Returns the STIX hash algorithm name (section 10.7) for a MISP type.
-fn hash_name(kind: &str) -> Option<&'static str> {
+pub(crate) fn hash_name(kind: &str) -> Option<&'static str> {
     Some(match kind {
         "md5" => "MD5",
         "sha1" => "'SHA-1'",
@@ -252,7 +252,7 @@ pub(crate) fn parse_simple_pattern(pattern: &str) -> Option<(&'static str, Strin
 }
 
 /// Decodes `literal`. Returns `None` unless it is exactly one non-empty string literal.
-fn unquote(literal: &str) -> Option<String> {
+pub(crate) fn unquote(literal: &str) -> Option<String> {
     let inner = literal.strip_prefix('\'')?.strip_suffix('\'')?;
     let mut text = String::with_capacity(inner.len());
     let mut chars = inner.chars();

@@ -10,7 +10,8 @@
 //!
 //! An `incident`, `campaign`, `vulnerability` or `indicator` that no container references becomes a separate alert. So
 //! do malware, tools, infrastructure and actors that are related to indicators; those indicators then belong to that
-//! alert. Objects that no alert includes are counted by type.
+//! alert. Several loose indicators with the same markings share one alert. Objects that no alert includes are counted
+//! by type.
 //!
 //! The severity comes from a `severity:<value>` label or a `severity` property, and is otherwise unknown. Sectors come
 //! from labels and from identities of class `class`; countries come from locations. Only the newest version of each
@@ -23,21 +24,22 @@
 
 mod bundle;
 mod contents;
+mod loose;
 mod marking;
 mod observables;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use vatra_model::draft::AlertDraft;
 use vatra_model::schema::enums::{AlertKind, Severity};
 
 use crate::import::builder::DraftBuilder;
 use crate::import::json::{Fields, Items, parse_object};
 use crate::import::stix::bundle::Bundle;
 use crate::import::stix::contents::PartCollector;
+use crate::import::stix::loose::Root;
 use crate::import::text::{excerpt, push_paragraph, single_line};
 use crate::import::{
-    FormatReader, ImportDefaults, ImportProblem, Imported, ImportedItem, ItemLocation, ProblemCause, label, sectors,
+    FormatReader, ImportDefaults, ImportProblem, Imported, ItemLocation, ProblemCause, label, sectors,
 };
 
 /// Maximum length of a title derived from a description, in characters.
@@ -55,7 +57,7 @@ pub(crate) fn read<'a>(bytes: &'a [u8], defaults: &'a ImportDefaults) -> Box<dyn
         return reject(ImportProblem::new("spec_version", detail));
     }
     let (bundle, unreadable) = Bundle::new(&document.items, defaults);
-    let alerts = bundle.alerts();
+    let alerts = loose::roots(&bundle, document.head("id"));
     let to_rejected = |(item_number, problem)| Imported::rejected(ItemLocation::Item(item_number), problem);
     let unreadable: Vec<Imported> = unreadable.into_iter().map(to_rejected).collect();
     let has_more_pages = document.head("more") == Some("true");
@@ -74,7 +76,7 @@ pub(crate) fn read<'a>(bytes: &'a [u8], defaults: &'a ImportDefaults) -> Box<dyn
 struct Reader<'a> {
     bundle: Bundle<'a>,
     unreadable: std::vec::IntoIter<Imported>,
-    alerts: std::vec::IntoIter<usize>,
+    alerts: std::vec::IntoIter<Root>,
     /// Objects that were included in an alert or rejected together with one.
     consumed: BTreeSet<usize>,
     /// Whether the skipped objects have been counted.
@@ -89,11 +91,15 @@ impl FormatReader for Reader<'_> {
         if let Some(unreadable) = self.unreadable.next() {
             return Some(unreadable);
         }
-        let Some(index) = self.alerts.next() else {
+        let Some(root) = self.alerts.next() else {
             if !std::mem::replace(&mut self.is_counted, true) {
                 self.count_skipped(skipped);
             }
             return None;
+        };
+        let index = match root {
+            Root::Object(index) => index,
+            Root::Group(members, id) => return Some(self.import_group(&members, id, skipped)),
         };
         let location = ItemLocation::Item(self.bundle.objects[index].item_number);
         let id = self.bundle.objects[index].id.clone().into_owned();
@@ -104,17 +110,40 @@ impl FormatReader for Reader<'_> {
         let modified = self.bundle.modified(index);
         if self.bundle.objects[index].is_revoked {
             self.consumed.insert(index);
-            let result = Ok(ImportedItem::Withdrawn { reason: None });
-            return Some(Imported { location, external_id: id, source_modified: modified, result });
+            return Some(Imported::withdrawn(location, id, modified, None));
         }
-        let result = self.build_draft(index, &id);
-        let modified = result.as_ref().map_or(modified, |draft| draft.source_modified);
-        Some(Imported::new(location, id, modified, result))
+        let builder = self.build_draft(index, &id);
+        let imported = Imported::built(location, id, builder, self.defaults, skipped);
+        Some(Imported { source_modified: imported.source_modified.or(modified), ..imported })
     }
 }
 
 impl Reader<'_> {
-    fn build_draft(&mut self, index: usize, id: &str) -> Result<AlertDraft, ImportProblem> {
+    /// Imports two or more loose indicators with the same markings as one alert.
+    fn import_group(&mut self, members: &[usize], id: String, skipped: &mut BTreeMap<String, usize>) -> Imported {
+        self.consumed.extend(members);
+        let location = ItemLocation::Item(self.bundle.objects[members[0]].item_number);
+        if members.iter().all(|index| self.bundle.objects[*index].is_revoked) {
+            let modified = members.iter().filter_map(|index| self.bundle.modified(*index)).max();
+            return Imported::withdrawn(location, id, modified, None);
+        }
+        let builder = self.bundle.read(members[0]).and_then(|first| {
+            let decision = self.bundle.label(&first).decide("object_marking_refs", self.defaults)?;
+            let mut builder = DraftBuilder::new(&id, AlertKind::Threat, Severity::Unknown, decision.tlp);
+            builder.set_title(self.defaults.file_name.as_deref().unwrap_or("STIX indicators"));
+            if let Some(note) = &decision.note {
+                builder.add_note(note);
+            }
+            builder.handling = self.bundle.handling(&first);
+            let mut contents = PartCollector::new(&self.bundle, self.defaults, &mut builder);
+            contents.collect_group(members)?;
+            self.consumed.extend(contents.consumed);
+            Ok(builder)
+        });
+        Imported::built(location, id, builder, self.defaults, skipped)
+    }
+
+    fn build_draft(&mut self, index: usize, id: &str) -> Result<DraftBuilder, ImportProblem> {
         let object = self.bundle.read(index)?;
         // Mark the object and its parts as consumed before any check can fail, so that a rejection is reported once and
         // its parts are not also counted as skipped.
@@ -143,7 +172,7 @@ impl Reader<'_> {
         contents.collect(index, &object)?;
         self.consumed.extend(contents.consumed);
         builder.add_note(&format!("Imported from STIX {id}."));
-        builder.finish(self.defaults)
+        Ok(builder)
     }
 
     /// Counts, by type, the objects that no alert includes.
@@ -259,6 +288,10 @@ fn add_common_properties(builder: &mut DraftBuilder, object: &Fields<'_>) {
     builder.effective = times.iter().find_map(|key| object.time(key));
     builder.onset = object.time("first_seen");
     builder.expires = object.time("valid_until");
+    add_labels_and_references(builder, object);
+}
+
+fn add_labels_and_references(builder: &mut DraftBuilder, object: &Fields<'_>) {
     for label in ["labels", "report_types", "indicator_types"].iter().flat_map(|key| object.texts(key)) {
         add_label(builder, &label);
     }

@@ -47,8 +47,9 @@ fn misp_float_timestamps_and_offsets_without_colon_are_parsed() {
     let draft = single_draft(include_bytes!("../../data/cases/misp-float-timestamp.json"), Format::Misp);
     assert_eq!(text(draft.effective), "2025-12-01T08:01:40.000Z");
     let draft = single_draft(include_bytes!("../../data/cases/misp-offset-without-colon.json"), Format::Misp);
-    assert_eq!(text(draft.indicators[0].valid_from), "2026-11-20T14:06:22.000Z");
-    assert_eq!(text(draft.indicators[0].valid_until), "2026-11-25T14:06:22.000Z");
+    assert_eq!(text(draft.indicators[0].first_seen), "2026-11-20T14:06:22.000Z");
+    assert_eq!(text(draft.indicators[0].last_seen), "2026-11-25T14:06:22.000Z");
+    assert_eq!((draft.indicators[0].valid_from, draft.indicators[0].valid_until), (None, None));
 }
 
 #[test]
@@ -70,7 +71,7 @@ fn attribute_search_result_becomes_alert() {
     let bytes = include_bytes!("../../data/cases/misp-attribute-search.json");
     assert_eq!(detect(bytes, "x.json"), Some(Format::Misp));
     let draft = drafts(bytes, Format::Misp, &unlabelled_is_clear()).remove(0);
-    assert_eq!((draft.title.as_str(), values(&draft)), ("Scan", vec![("ip-dst", "203.0.113.91")]));
+    assert_eq!((draft.title.as_str(), values(&draft)), ("Scan", vec![("ipv4-addr", "203.0.113.91")]));
 }
 
 #[test]
@@ -116,5 +117,5 @@ fn updated_item_keeps_external_id_and_changes_draft() {
         assert_ne!(old[0].result, new[0].result);
     }
     let draft = single_draft(include_bytes!("../../data/cases/misp-v2.json"), Format::Misp);
-    assert_eq!(values(&draft), [("ip-dst", "203.0.113.71")], "a deleted attribute is absent");
+    assert_eq!(values(&draft), [("ipv4-addr", "203.0.113.71")], "a deleted attribute is absent");
 }

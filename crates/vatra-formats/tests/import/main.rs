@@ -4,6 +4,7 @@ mod cases;
 mod csaf;
 mod hostile;
 mod kev;
+mod lists;
 mod misp;
 mod misp_sharing;
 mod ndjson;

@@ -53,7 +53,7 @@ fn real_event_becomes_alert() {
         .find(|i| i.value.as_deref() == Some("93.190.137.212"))
         .expect("the indicator is present");
     assert_eq!(server.pattern.as_deref(), Some("[ipv4-addr:value = '93.190.137.212']"));
-    assert_eq!((server.kind.as_str(), server.to_ids), ("ip-dst", Some(true)));
+    assert_eq!((server.kind.as_str(), server.to_ids), ("ipv4-addr", Some(true)));
     let body = draft.body.expect("has a body");
     assert!(body.starts_with("In the second half of 2016"));
     assert!(body.contains("- hostname `api.telegram.org`: Legitimate servers abused by malware authors"));
@@ -173,7 +173,7 @@ fn invalid_attributes_are_counted() {
         &event(json!({
             "Attribute": [7, {"type": "domain"}, {"type": "link", "value": "no address"}, {"type": "size-in-bytes", "value": 5},
                 {"type": "vulnerability", "value": "CVE-2026-1"}, {"type": "mutex", "value": "a\u{0}b"}],
-            "Object": {"name": "single", "Attribute": {"type": "md5", "value": "00"}},
+            "Object": {"name": "single", "Attribute": {"type": "md5", "value": "00".repeat(16)}},
             "threat_level_id": 3, "timestamp": 1_763_600_000, "Galaxy": null, "Orgc": null,
         })),
         &ImportDefaults::default(),

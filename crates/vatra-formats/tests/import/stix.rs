@@ -300,7 +300,7 @@ fn related_objects_are_grouped_into_one_alert() {
         indicator(2, json!({})),
         indicator(3, json!({})),
         indicator(4, json!({})),
-        {"type": "file", "id": id("file", 6), "hashes": {"MD5": "00ff"}},
+        {"type": "file", "id": id("file", 6), "hashes": {"MD5": "00FF".repeat(8)}},
         object("location", 7, json!({"country": "UA"})),
         object("location", 8, json!({"country": "RU"})),
         relationship(11, "indicates", &id("indicator", 2), &malware, json!({})),
@@ -310,9 +310,10 @@ fn related_objects_are_grouped_into_one_alert() {
         relationship(15, "originates-from", &malware, &id("location", 8), json!({})),
     ]));
     let titles: Vec<&str> = drafts.iter().map(|draft| draft.title.as_str()).collect();
-    assert_eq!(titles, ["malware 1", "indicator 3", "indicator 4"], "restricted and revoked relationships are ignored");
+    assert_eq!(titles, ["malware 1", "STIX indicators"], "restricted and revoked relationships are ignored");
     let values: Vec<_> = drafts[0].indicators.iter().filter_map(|indicator| indicator.value.as_deref()).collect();
-    assert_eq!(values, ["2.example", "00ff"]);
+    assert_eq!(values, ["2.example", &"00ff".repeat(8)]);
+    assert_eq!(drafts[0].indicators[1].to_ids, Some(false), "an observable is context");
     assert_eq!(drafts[0].countries, ["UA"], "the country of origin is not an affected country");
 }
 

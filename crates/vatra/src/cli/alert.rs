@@ -23,7 +23,7 @@ use super::target::Target;
 pub(crate) enum AlertCommand {
     /// Publish an alert from options, a JSON file, or both.
     Publish(publish::PublishArgs),
-    /// Import alerts from an NDJSON, KEV, MISP, STIX or CSAF file.
+    /// Import alerts from an NDJSON, KEV, MISP, STIX or CSAF file, or a list of indicators.
     Import(import::ImportArgs),
     /// List alerts, most recently received first.
     List(read::ListArgs),

@@ -11,6 +11,8 @@ use crate::export::{Publisher, named_uuid, sector_names, strip_empty, tlp_label}
 
 /// ID of the extension that carries the fields for which STIX has no property.
 pub(super) const EXTENSION: &str = "extension-definition--7b0f6c1e-52d4-4a9b-9c37-e18a4d65f2b0";
+/// ID of the extension that declares the OpenCTI properties, so that strict parsers accept them.
+pub(super) const OPENCTI_EXTENSION: &str = "extension-definition--3d5a9c47-8e21-4b6f-a0d3-6c17f4b29e85";
 /// Fixed creation time of the shared objects.
 const CREATED: &str = "2026-01-01T00:00:00.000Z";
 
@@ -25,6 +27,17 @@ fn object(kind: &str, name: &str, mut fields: Value) -> Value {
 
 /// The identity that authored the Vatra extension, followed by the extension definition.
 pub(super) static EXTENSION_OBJECTS: LazyLock<[Value; 2]> = LazyLock::new(extension);
+
+pub(super) static OPENCTI_DEFINITION: LazyLock<Value> = LazyLock::new(|| {
+    let fields = json!({
+        "name": "OpenCTI properties", "created_by_ref": EXTENSION_OBJECTS[0]["id"], "version": "1.0.0",
+        "extension_types": ["toplevel-property-extension"], "schema": "The properties have the same meaning as in OpenCTI.",
+        "extension_properties": ["x_opencti_detection", "x_opencti_negative", "x_opencti_score"],
+    });
+    let mut definition = object("extension-definition", "", fields);
+    definition["id"] = OPENCTI_EXTENSION.into();
+    definition
+});
 
 pub(super) static TLPS: LazyLock<Vec<Value>> = LazyLock::new(|| Tlp::ALL.iter().copied().map(tlp).collect());
 pub(super) static SECTORS: LazyLock<Vec<Value>> = LazyLock::new(|| Sector::ALL.iter().copied().map(sector).collect());
@@ -84,6 +97,7 @@ pub(super) fn country(code: &str) -> Value {
 /// Returns every shared object that an exported record can reference.
 pub fn all_shared(publisher: &Publisher) -> Vec<super::Object> {
     let mut all = Vec::from(extension());
+    all.push(OPENCTI_DEFINITION.clone());
     all.extend(Tlp::ALL.iter().copied().map(tlp));
     all.extend(Handling::ALL.iter().copied().map(handling));
     all.extend(publisher.members.keys().map(|code| member(publisher, *code)));

@@ -8,7 +8,7 @@ use vatra_model::WallMs;
 use vatra_model::schema::alert_elements::{Indicator, Reference};
 
 use crate::import::ImportDefaults;
-use crate::import::builder::DraftBuilder;
+use crate::import::builder::{DraftBuilder, comment};
 use crate::import::json::{Fields, elements, parse_object, scalar};
 use crate::import::label::{self, Label};
 use crate::import::misp::entries::Event;
@@ -205,17 +205,17 @@ impl AttributeMapper<'_> {
     }
 
     fn add_indicator(&mut self, attribute: &Fields<'_>, kind: &str, value: &str) {
-        let from = attribute.time("first_seen");
-        let until = attribute.time("last_seen").filter(|until| from.is_none_or(|from| from <= *until));
         let to_ids = attribute.text("to_ids").map(|_| attribute.is_true("to_ids"));
         self.builder.add_indicator(Indicator {
             iid: attribute.text("uuid").map_or_else(|| content_id(kind, value), |uuid| uuid.to_ascii_lowercase()),
             kind: kind.replace(' ', "-"),
             value: Some(value.to_owned()),
             pattern: patterns::from_misp(kind, value),
-            valid_from: from,
-            valid_until: until,
             to_ids,
+            first_seen: attribute.time("first_seen"),
+            last_seen: attribute.time("last_seen"),
+            comment: attribute.text("comment").and_then(|text| comment(&text)),
+            ..Indicator::default()
         });
         if let Some(comment) = attribute.text("comment") {
             self.builder.add_remark(kind, value, &comment);

@@ -5,12 +5,13 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use vatra_model::schema::alert_elements::{Indicator, Reference};
 
-use crate::import::builder::DraftBuilder;
+use crate::export::stix::indicators::WITHDRAWN_SUFFIX;
+use crate::import::builder::{DraftBuilder, comment};
 use crate::import::json::{Fields, parse_object};
-use crate::import::stix::bundle::{ANNOTATION_TYPES, Bundle};
+use crate::import::stix::bundle::{ANNOTATION_TYPES, Bundle, Object};
 use crate::import::stix::observables;
 use crate::import::text::{push_paragraph, single_line};
-use crate::import::{ImportDefaults, ImportProblem, patterns, sectors};
+use crate::import::{ImportDefaults, ImportProblem, patterns, sectors, timestamps};
 
 /// Maximum number of objects in one alert.
 const OBJECTS_MAX: usize = 50_000;
@@ -34,7 +35,8 @@ pub(super) struct PartCollector<'c, 'a> {
     /// Objects that the alert includes or reports as omitted.
     pub(super) consumed: BTreeSet<usize>,
     queue: VecDeque<usize>,
-    root: usize,
+    /// The root object, or `None` for a group of loose indicators.
+    root: Option<&'c Object<'a>>,
     /// ID of the identity that created the root object.
     author: Option<String>,
     named: BTreeMap<String, BTreeSet<String>>,
@@ -54,7 +56,7 @@ impl<'c, 'a> PartCollector<'c, 'a> {
             builder,
             consumed: BTreeSet::new(),
             queue: VecDeque::new(),
-            root: usize::MAX,
+            root: None,
             author: None,
             named: BTreeMap::new(),
             described: BTreeSet::new(),
@@ -68,7 +70,7 @@ impl<'c, 'a> PartCollector<'c, 'a> {
 
     /// Adds every part of the root object at `index` to the draft.
     pub(super) fn collect(&mut self, index: usize, object: &Fields<'a>) -> Result<(), ImportProblem> {
-        self.root = index;
+        self.root = Some(&self.bundle.objects[index]);
         self.consumed.insert(index);
         self.author = object.text("created_by_ref").map(|id| id.into_owned());
         self.consumed.extend(self.author.as_deref().and_then(|id| self.bundle.find(id)));
@@ -84,6 +86,29 @@ impl<'c, 'a> PartCollector<'c, 'a> {
         }
         self.queue_evidence(index);
         self.queue.extend(self.bundle.annotations(index));
+        self.drain_queue()
+    }
+
+    /// Adds loose indicators, whose label the caller has checked, together with their annotations and observations.
+    pub(super) fn collect_group(&mut self, members: &[usize]) -> Result<(), ImportProblem> {
+        for &index in members {
+            self.consumed.insert(index);
+            if self.bundle.objects[index].is_revoked {
+                self.revoked += 1;
+                continue;
+            }
+            let object = self.bundle.read(index)?;
+            self.consumed.extend(object.text("created_by_ref").and_then(|id| self.bundle.find(&id)));
+            self.add_part(index, &object);
+            super::add_labels_and_references(self.builder, &object);
+            self.builder.severity = self.builder.severity.max(super::severity(&object));
+            self.queue_evidence(index);
+            self.queue.extend(self.bundle.annotations(index));
+        }
+        self.drain_queue()
+    }
+
+    fn drain_queue(&mut self) -> Result<(), ImportProblem> {
         while let Some(part) = self.queue.pop_front() {
             if self.consumed.len() > OBJECTS_MAX {
                 self.too_many += 1;
@@ -127,7 +152,7 @@ impl<'c, 'a> PartCollector<'c, 'a> {
         self.queue.extend(self.bundle.annotations(index));
         // Do not follow the relationships of other subjects: an actor that uses this malware also has indicators that
         // are unrelated to it.
-        if self.bundle.objects[self.root].is_container || self.bundle.is_evidence(index) {
+        if self.root.is_some_and(|root| root.is_container) || self.bundle.is_evidence(index) {
             self.queue_evidence(index);
         }
         Ok(())
@@ -146,7 +171,7 @@ impl<'c, 'a> PartCollector<'c, 'a> {
             "identity" => self.add_identity(index, part),
             "location" => self.add_location(index, part),
             "observed-data" => self.add_observed_data(part, &object.id),
-            "language-content" if part.text("object_ref") != Some(self.bundle.objects[self.root].id.clone()) => {
+            "language-content" if part.text("object_ref") != self.root.map(|root| root.id.clone()) => {
                 // The draft does not include the texts of its parts, so their translations are skipped too.
                 self.consumed.remove(&index);
             }
@@ -223,8 +248,13 @@ impl<'c, 'a> PartCollector<'c, 'a> {
         let text = |key: &str| remark.text(key).unwrap_or_default();
         let content = match kind {
             "sighting" => {
-                let negative = remark.is_true("x_opencti_negative");
-                let word = if negative { "False positive" } else { "Sighted" };
+                let is_negative = super::property(remark, &["x_opencti_negative", "negative"])
+                    .is_some_and(|word| matches!(&*word, "true" | "1"));
+                let word = match (is_negative, remark.number("count")) {
+                    (true, _) if text("description") != "not-seen" => "False positive",
+                    (true, _) | (_, Some(0)) => "Not seen",
+                    _ => "Sighted",
+                };
                 let count = remark.text("count").map(|count| format!(", {count} times")).unwrap_or_default();
                 format!("{word}{count}. {}", text("description"))
             }
@@ -323,18 +353,24 @@ pub(super) fn add_indicator(builder: &mut DraftBuilder, object: &Fields<'_>, id:
         ("stix", None) => ("stix".to_owned(), None, Some(pattern)),
         (other, _) => (other.to_owned(), Some(pattern), None),
     };
+    if value.as_ref().is_some_and(|value| value.ends_with(WITHDRAWN_SUFFIX)) {
+        return;
+    }
     let display_value = value.clone().or_else(|| pattern.clone()).unwrap_or_default();
     let name = object.text("name").filter(|name| !display_value.contains(&**name));
     let remark_parts: Vec<_> = name.into_iter().chain(object.text("description")).collect();
     builder.add_remark(&kind, &display_value, &remark_parts.join(": "));
-    let (from, until) = (object.time("valid_from"), object.time("valid_until"));
+    let seen = |key: &str| timestamps::parse(&super::property(object, &[key])?);
     builder.add_indicator(Indicator {
         iid: id.to_owned(),
         kind,
         value,
         pattern,
-        valid_from: from,
-        valid_until: until.filter(|until| from.is_none_or(|from| from <= *until)),
+        valid_from: object.time("valid_from"),
+        valid_until: object.time("valid_until"),
+        first_seen: seen("first_seen"),
+        last_seen: seen("last_seen"),
+        comment: comment(&remark_parts.join(": ")),
         to_ids: super::property(object, &["x_opencti_detection", "to_ids"]).map(|word| matches!(&*word, "true" | "1")),
     });
 }

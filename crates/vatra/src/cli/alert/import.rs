@@ -42,7 +42,7 @@ pub(crate) struct ImportArgs {
     /// File to import, or `-` for standard input. With --watch, a file or a directory.
     file: PathBuf,
     /// Input format (default: detected automatically).
-    #[arg(long, value_name = "ndjson|kev|misp|stix|csaf")]
+    #[arg(long, value_name = "ndjson|kev|misp|stix|csaf|list|csv")]
     format: Option<Format>,
     /// TLP label for items that have none. Without this option, such items are rejected.
     #[arg(long, value_parser = enum_parser(Tlp::ALL, Tlp::as_str))]
@@ -109,6 +109,7 @@ fn import_file(args: &ImportArgs, file: &Path, api: Option<&Api>) -> anyhow::Res
         writers: args.writers.clone(),
         audience: args.to.audience.clone(),
         include_unpublished: args.include_unpublished,
+        file_name: file.file_name().filter(|name| *name != "-").map(|name| name.to_string_lossy().into_owned()),
     };
     let bar = progress_bar(|| import(&bytes, format, &defaults).count());
     let mut tally = Tally::new(bar.clone());
@@ -129,6 +130,9 @@ fn send_all(importer: &mut Importer<'_>, api: Option<&Api>, tally: &mut Tally) -
     for item in importer.by_ref() {
         tally.bar.inc(1);
         let item_ref = ItemRef { location: item.location, external_id: item.external_id };
+        for problem in &item.invalid_indicators {
+            tally.warn(&item_ref, problem, "correct the invalid indicators at the source, then import the file again");
+        }
         match item.result {
             Ok(ImportedItem::Alert(mut draft)) => {
                 seen_ids.insert(item_ref.external_id.clone());

@@ -36,11 +36,15 @@ pub(crate) fn run(args: &IndicatorsArgs, target: &Target, out: &mut Printer) -> 
     if out.is_json() {
         out.json(&json!({"tlp": tlp, "items": items, "total": total, "missing": missing}))?;
     } else if args.csv {
-        let mut text = "iid,type,value,pattern,valid_from,valid_until,to_ids,tlp\n".to_owned();
-        for Indicator { iid, kind, value, pattern, valid_from, valid_until, to_ids } in &items {
+        let mut text =
+            "iid,type,value,pattern,valid_from,valid_until,to_ids,tlp,first_seen,last_seen,comment\n".to_owned();
+        for Indicator { iid, kind, value, pattern, valid_from, valid_until, to_ids, first_seen, last_seen, comment } in
+            &items
+        {
             let cells =
                 [flat(iid), flat(kind), flat(value), flat(pattern), flat(valid_from), flat(valid_until), flat(to_ids)];
-            text += &format!("{},{}\n", cells.map(csv_cell).join(","), tlp_label(tlp));
+            let details = [flat(first_seen), flat(last_seen), flat(comment)].map(csv_cell).join(",");
+            text += &format!("{},{},{details}\n", cells.map(csv_cell).join(","), tlp_label(tlp));
         }
         out.raw(text.as_bytes())?;
     } else {

@@ -19,7 +19,7 @@ use crate::cli::target::Target;
 /// Maximum number of files watched in a directory. The most recently modified files are chosen.
 const FILES_MAX: usize = 10_000;
 /// Extensions of the files that are imported from a directory.
-const EXTENSIONS: [&str; 4] = ["json", "ndjson", "jsonl", "stix"];
+const EXTENSIONS: [&str; 6] = ["json", "ndjson", "jsonl", "stix", "csv", "tsv"];
 
 /// File metadata used to detect changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -1,0 +1,125 @@
+//! STIX objects for the indicators of an alert.
+//!
+//! Consumers act on every valid `indicator` object, so context values become cyber-observable objects instead.
+//! Consumers also merge what they receive, so an indicator that they may hold is replaced and never just omitted.
+
+use std::borrow::Cow;
+use std::collections::BTreeSet;
+
+use serde_json::{Value, json};
+use vatra_model::observable::{Observable, ValueType};
+use vatra_model::schema::alert_elements::Indicator;
+
+use super::{ObjectListBuilder, extension};
+use crate::export::{Publication, strip_empty};
+use crate::import::patterns::{from_observable, hash_name, quote};
+use crate::indicators::observables;
+
+/// Suffix of the domain name in the pattern of a withdrawn indicator (`.invalid`, RFC 6761 section 6.4).
+pub(crate) const WITHDRAWN_SUFFIX: &str = ".withdrawn.invalid";
+
+/// Appends the objects for all current and removed indicators, and their IDs to `refs`.
+///
+/// Returns the context values that no single observable represents.
+pub(super) fn add<'a>(
+    objects: &mut ObjectListBuilder<'_>,
+    publication: Publication<'a>,
+    refs: &mut Vec<Value>,
+) -> Vec<&'a Indicator> {
+    let Publication { alert, history, .. } = publication;
+    let (mut context, mut others) = (BTreeSet::new(), Vec::new());
+    for item in &alert.indicators {
+        let is_context = alert.is_context(item);
+        if is_context && !publication.is_cancelled() {
+            let values = observables(item);
+            let is_plain =
+                ValueType::of(&item.kind).is_some() && matches!(&values[..], [only] if fields(only).is_some());
+            others.extend((!is_plain).then_some(item));
+            for value in values.iter().filter(|value| context.insert((*value).clone())) {
+                refs.extend(observable(objects, publication, item, value));
+            }
+        }
+        let fields = match is_context || publication.is_cancelled() {
+            false => indicator(publication, item),
+            // An earlier revision may have served the value as a live indicator.
+            true if publication.is_cancelled() || history.revisions.len() > 1 => withdrawn(publication, &item.iid),
+            true => continue,
+        };
+        refs.push(objects.add("indicator", "indicators", &item.iid, fields));
+    }
+    for (set, key) in history.removed.iter().filter(|(set, _)| set == "indicators") {
+        refs.push(objects.add("indicator", set, key, withdrawn(publication, key)));
+    }
+    others
+}
+
+/// Returns the type and properties of the cyber-observable object (STIX 2.1 section 6) for a value.
+fn fields(value: &Observable) -> Option<Value> {
+    Some(match value {
+        Observable::Address(_) | Observable::Network(_) | Observable::Url(_) => {
+            json!({"type": value.type_name(), "value": value.to_string()})
+        }
+        Observable::Domain(name) => json!({"type": "domain-name", "value": name}),
+        Observable::Email(address) => json!({"type": "email-addr", "value": address}),
+        Observable::FileName(name) => json!({"type": "file", "name": name}),
+        Observable::Hash(algorithm, hash) => {
+            json!({"type": "file", "hashes": {hash_name(algorithm.as_str())?.trim_matches('\''): hash}})
+        }
+    })
+}
+
+/// Appends an observable and returns its ID, which derives from the value because observables cannot be updated.
+fn observable(
+    objects: &mut ObjectListBuilder<'_>,
+    publication: Publication<'_>,
+    item: &Indicator,
+    value: &Observable,
+) -> Option<Value> {
+    let mut object = fields(value)?;
+    let uuid = publication.uuid(value.type_name(), &value.to_string());
+    object["id"] = format!("{}--{uuid}", object["type"].as_str()?).into();
+    object["spec_version"] = "2.1".into();
+    object["object_marking_refs"] = objects.markings.clone().into();
+    object["extensions"] = extension(json!({
+        "iid": item.iid, "modified": publication.history.modified, "comment": item.comment,
+        "first_seen": item.first_seen, "last_seen": item.last_seen,
+    }));
+    Some(objects.push(Cow::Owned(strip_empty(object))))
+}
+
+fn indicator(publication: Publication<'_>, item: &Indicator) -> Value {
+    let Publication { alert, history, .. } = publication;
+    let (kind, value) = (item.kind.as_str(), item.value.as_deref().unwrap_or_default());
+    let (language, pattern) = match item.pattern.clone().or_else(|| from_observable(kind, value)) {
+        Some(pattern) => ("stix", pattern),
+        None if matches!(kind, "pcre" | "sigma" | "snort" | "suricata" | "yara") => (kind, value.to_owned()),
+        None => ("stix", format!("[x-vatra-value:kind = {} AND x-vatra-value:value = {}]", quote(kind), quote(value))),
+    };
+    let from = item.valid_from.unwrap_or(history.created);
+    let ends = [item.valid_until, alert.expires, publication.has_ended().then(|| history.last_revision())];
+    // STIX carries the validity period, so an indicator whose period has yet to start keeps its flag.
+    let is_actionable = publication.is_actionable(item, publication.time().max(from));
+    json!({
+        "name": item.value.as_ref().filter(|_| language == "stix").unwrap_or(&item.iid), "pattern": pattern,
+        "pattern_type": language, "description": item.comment, "valid_from": from,
+        "labels": alert.exercise.as_ref().map(|exercise| [format!("exercise:{}", exercise.name)]),
+        "valid_until": ends.into_iter().flatten().min().map(|until| until.max(from.plus(1))),
+        // OpenCTI keeps its own end of validity unless the score changes.
+        "x_opencti_detection": is_actionable, "x_opencti_score": (!is_actionable).then_some(0),
+        "extensions": extension(json!({
+            "iid": item.iid, "to_ids": is_actionable, "first_seen": item.first_seen, "last_seen": item.last_seen,
+        })),
+    })
+}
+
+/// Returns a new version of an indicator whose pattern matches nothing.
+///
+/// Some consumers ignore both `revoked` and `valid_until`, and would otherwise keep blocking the original value.
+fn withdrawn(publication: Publication<'_>, iid: &str) -> Value {
+    let pattern = format!("[domain-name:value = '{}{WITHDRAWN_SUFFIX}']", publication.uuid("indicators", iid));
+    let from = publication.history.created;
+    json!({
+        "name": "Withdrawn", "pattern": pattern, "pattern_type": "stix", "valid_from": from, "valid_until": from.plus(1),
+        "x_opencti_detection": false, "x_opencti_score": 0,
+    })
+}

@@ -1,0 +1,58 @@
+//! Grouping of loose indicators, which belong to no other object, so that a feed does not become a flood of alerts.
+
+use std::collections::BTreeMap;
+
+use sha2::{Digest as _, Sha256};
+use vatra_model::schema::INDICATORS_TOTAL_MAX;
+
+use crate::import::stix::bundle::Bundle;
+use crate::import::stix::{is_exercise, is_stix_id};
+
+/// The objects from which one alert is built.
+pub(super) enum Root {
+    Object(usize),
+    /// Two or more loose indicators with the same markings, including revoked ones, and the alert's external ID.
+    Group(Vec<usize>, String),
+}
+
+/// Returns the roots of all alerts, with the groups last.
+///
+/// The ID of a group derives from its markings and from `bundle_id`. A TAXII envelope has no ID and holds only recent
+/// changes, so there it derives from the IDs of the indicators, and a later page does not replace an earlier one.
+pub(super) fn roots(bundle: &Bundle<'_>, bundle_id: Option<&str>) -> Vec<Root> {
+    let (mut singles, mut groups) = (Vec::new(), BTreeMap::<String, Vec<usize>>::new());
+    let alerts = bundle.alerts();
+    for (position, &index) in alerts.iter().enumerate() {
+        let object = &bundle.objects[index];
+        let fields = (object.kind == "indicator" && is_stix_id(&object.id)).then(|| bundle.read(index).ok()).flatten();
+        match fields.filter(|fields| !fields.texts("labels").iter().any(|label| is_exercise(label))) {
+            Some(fields) => {
+                let label = bundle.label(&fields);
+                let markings =
+                    serde_json::json!([label.tlp, label.is_restricted, label.unknown, bundle.handling(&fields)]);
+                groups.entry(markings.to_string()).or_default().push(position);
+            }
+            None => singles.push(position),
+        }
+    }
+    let mut grouped = Vec::new();
+    for (markings, mut positions) in groups {
+        // A revoked indicator may also have been imported on its own, so its withdrawal is reported too.
+        singles.extend(positions.iter().filter(|at| positions.len() == 1 || bundle.objects[alerts[**at]].is_revoked));
+        if positions.len() == 1 {
+            continue;
+        }
+        positions.sort_unstable_by_key(|at| &bundle.objects[alerts[*at]].id);
+        for (number, chunk) in positions.chunks(INDICATORS_TOTAL_MAX).enumerate() {
+            let members = Vec::from_iter(chunk.iter().map(|at| alerts[*at]));
+            let mut hash = Sha256::new_with_prefix(format!("{markings}{number}"));
+            match bundle_id {
+                Some(id) => hash.update(id),
+                None => members.iter().for_each(|index| hash.update(&*bundle.objects[*index].id)),
+            }
+            grouped.push(Root::Group(members, format!("indicators:{}", hex::encode(&hash.finalize()[..16]))));
+        }
+    }
+    singles.sort_unstable();
+    singles.into_iter().map(|at| Root::Object(alerts[at])).chain(grouped).collect()
+}
