@@ -1,0 +1,322 @@
+//! Evaluation of queries and indicator lookups on a snapshot of an index.
+
+use std::collections::HashMap;
+use std::net::IpAddr;
+use std::ops::Bound;
+use std::sync::Arc;
+
+use ipnet::IpNet;
+use tantivy::columnar::Column;
+use tantivy::postings::TermInfo;
+use tantivy::query::{
+    BooleanQuery, EnableScoring, InvertedIndexRangeQuery, PhrasePrefixQuery, PhraseQuery, Query as EngineQuery,
+    TermQuery,
+};
+use tantivy::schema::{Field, IndexRecordOption};
+use tantivy::{DocId, InvertedIndexReader, SegmentReader, Term};
+use vatra_model::observable::Observable;
+
+use crate::document::{CONTAINERS, CONTEXT, KEY_NAME, SIGHTED, TEXT, VALUES, VERSION_NAME, qualified};
+use crate::index::guarded;
+use crate::query::Clause;
+use crate::terms::{LENGTH_MARKER_BYTES, containers, encode, encode_address, network_of};
+use crate::{IndexError, Query, Relation, Value};
+
+/// Maximum number of words in one segment to which the prefix at the end of a phrase is expanded. A prefix that matches
+/// more words is searched for anywhere in the alert, so that no match is lost.
+pub(crate) const EXPANSIONS_MAX: u32 = 2_000;
+
+/// A snapshot of an index. It keeps the snapshot's files open, so it should not be held for long after a commit.
+#[derive(Clone)]
+pub struct Searcher(pub(crate) tantivy::Searcher);
+
+/// An alert that has an indicator related to a value.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Hit {
+    /// The key of the alert's document.
+    pub key: u64,
+    /// How the indicator relates to the value.
+    pub relation: Relation,
+    /// The indicator, if the relation is [`Relation::Covers`].
+    pub covered_by: Option<Observable>,
+    /// Whether the indicator is given only as context, and not for detection.
+    pub is_context: bool,
+    /// Whether the indicator has a sighting of any kind.
+    pub has_sighting: bool,
+}
+
+/// A term, or an inclusive range of terms, that a lookup tries.
+struct Probe {
+    field: Field,
+    first: Vec<u8>,
+    last: Option<Vec<u8>>,
+    relation: Relation,
+    covered_by: Option<Observable>,
+}
+
+/// State for looking up many values in one snapshot.
+pub struct Lookup<'s> {
+    segments: Vec<Segment<'s>>,
+    /// The prefix lengths that occur in the index, by the maximum length of the address family.
+    lengths: HashMap<u8, Vec<u8>>,
+}
+
+struct Segment<'s> {
+    reader: &'s SegmentReader,
+    keys: Column<u64>,
+    values: Arc<InvertedIndexReader>,
+    containers: Arc<InvertedIndexReader>,
+    context: Arc<InvertedIndexReader>,
+    sighted: Arc<InvertedIndexReader>,
+}
+
+impl Searcher {
+    /// Returns the keys of the alerts that match `query`, in no particular order.
+    ///
+    /// # Errors
+    /// Fails if the index is unreadable or corrupt.
+    pub fn find(&self, query: &Query) -> Result<Vec<u64>, IndexError> {
+        let mut lookup = self.lookup()?;
+        guarded(|| {
+            let clauses = query.0.iter().map(|clause| self.translate(clause, &mut lookup));
+            let query = BooleanQuery::intersection(clauses.collect::<Result<_, _>>()?);
+            let (weight, mut keys) = (query.weight(EnableScoring::disabled_from_searcher(&self.0))?, Vec::new());
+            for segment in &lookup.segments {
+                weight.for_each_no_score(segment.reader, &mut |documents| {
+                    keys.extend(documents.iter().filter_map(|document| segment.key_of(*document)));
+                })?;
+            }
+            Ok(keys)
+        })
+    }
+
+    /// Starts a lookup of indicator values.
+    ///
+    /// # Errors
+    /// Fails if the index is unreadable or corrupt.
+    pub fn lookup(&self) -> Result<Lookup<'_>, IndexError> {
+        guarded(|| {
+            let mut segments = Vec::new();
+            for reader in self.0.segment_readers() {
+                segments.push(Segment {
+                    reader,
+                    keys: reader.fast_fields().u64(KEY_NAME)?,
+                    values: reader.inverted_index(VALUES)?,
+                    containers: reader.inverted_index(CONTAINERS)?,
+                    context: reader.inverted_index(CONTEXT)?,
+                    sighted: reader.inverted_index(SIGHTED)?,
+                });
+            }
+            Ok(Lookup { segments, lengths: HashMap::new() })
+        })
+    }
+
+    /// Calls `visit` with the key and version of every document.
+    ///
+    /// # Errors
+    /// Fails if the index is unreadable or corrupt.
+    pub fn for_each_document(&self, mut visit: impl FnMut(u64, u32)) -> Result<(), IndexError> {
+        guarded(|| {
+            for reader in self.0.segment_readers() {
+                let (keys, versions) = (reader.fast_fields().u64(KEY_NAME)?, reader.fast_fields().u64(VERSION_NAME)?);
+                for document in reader.doc_ids_alive() {
+                    let (key, version) =
+                        keys.first(document).zip(versions.first(document)).ok_or(IndexError::Corrupt)?;
+                    visit(key, version as u32);
+                }
+            }
+            Ok(())
+        })
+    }
+
+    /// Returns whether a term dictionary still contains a word or the value of `text`, even for a removed document.
+    ///
+    /// Term dictionaries are compressed, so searching the bytes of the files does not show this.
+    ///
+    /// # Errors
+    /// Fails if the index is unreadable or corrupt.
+    pub fn has_term(&self, text: &str) -> Result<bool, IndexError> {
+        let words = crate::words::split(text).into_iter().map(|word| Term::from_field_text(TEXT, &word));
+        for term in words.chain([Term::from_field_bytes(VALUES, &encode(&Value::parse(text).0))]) {
+            if self.0.doc_freq(&term)? > 0 {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    fn translate(&self, clause: &Clause, lookup: &mut Lookup<'_>) -> Result<Box<dyn EngineQuery>, IndexError> {
+        let mut alternatives = Vec::new();
+        for probe in clause.value.as_ref().map(|value| lookup.probes(value)).transpose()?.unwrap_or_default() {
+            let term = |bytes: &[u8]| Term::from_field_bytes(probe.field, bytes);
+            alternatives.push(match &probe.last {
+                Some(last) => between(term(&probe.first), term(last)),
+                None => phrase(vec![term(&probe.first)]),
+            });
+        }
+        let mut words = Vec::from_iter(clause.words.iter().map(|word| Term::from_field_text(TEXT, word)));
+        match clause.words.last() {
+            None => {}
+            Some(_) if !clause.is_prefix => alternatives.push(phrase(words)),
+            Some(prefix) if words.len() > 1 && self.can_expand(prefix)? => {
+                let mut query = PhrasePrefixQuery::new(words);
+                query.set_max_expansions(EXPANSIONS_MAX);
+                alternatives.push(Box::new(query));
+            }
+            Some(prefix) => {
+                let last = Term::from_field_text(TEXT, &last_with_prefix(prefix));
+                let mut required = Vec::from_iter(words.pop().map(|first| between(first, last)));
+                required.extend((!words.is_empty()).then(|| phrase(words)));
+                alternatives.push(Box::new(BooleanQuery::intersection(required)));
+            }
+        }
+        Ok(Box::new(BooleanQuery::union(alternatives)))
+    }
+
+    /// Returns whether no segment has more than [`EXPANSIONS_MAX`] words that start with `prefix`.
+    fn can_expand(&self, prefix: &str) -> Result<bool, IndexError> {
+        for reader in self.0.segment_readers() {
+            let text = reader.inverted_index(TEXT)?;
+            let mut words = text.terms().range().ge(prefix).le(last_with_prefix(prefix)).into_stream()?;
+            if (0..=EXPANSIONS_MAX).all(|_| words.advance()) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+}
+
+/// Returns a text that sorts after every word that starts with `prefix`.
+fn last_with_prefix(prefix: &str) -> String {
+    format!("{prefix}{}", char::MAX)
+}
+
+fn between(first: Term, last: Term) -> Box<dyn EngineQuery> {
+    Box::new(InvertedIndexRangeQuery::new(Bound::Included(first), Bound::Included(last)))
+}
+
+/// Returns the query for one or more adjacent terms.
+fn phrase(terms: Vec<Term>) -> Box<dyn EngineQuery> {
+    match <[Term; 1]>::try_from(terms) {
+        Ok([term]) => Box::new(TermQuery::new(term, IndexRecordOption::Basic)),
+        Err(terms) => Box::new(PhraseQuery::new(terms)),
+    }
+}
+
+impl Lookup<'_> {
+    /// Appends to `hits` the alerts that have an indicator related to `value`, once for each such indicator.
+    ///
+    /// Returns `false` if it stopped early because `hits` has more than `hits_max` elements.
+    ///
+    /// # Errors
+    /// Fails if the index is unreadable or corrupt.
+    pub fn find(&mut self, value: &Value, hits: &mut Vec<Hit>, hits_max: usize) -> Result<bool, IndexError> {
+        guarded(|| {
+            for probe in self.probes(value)? {
+                for segment in &self.segments {
+                    let dictionary = segment.field(probe.field).terms();
+                    if let Some(last) = &probe.last {
+                        let mut terms = dictionary.range().ge(&probe.first).le(last).into_stream()?;
+                        while hits.len() <= hits_max && terms.advance() {
+                            segment.collect(&probe, terms.key(), terms.value(), hits)?;
+                        }
+                    } else if let Some(postings) = dictionary.get(&probe.first)? {
+                        segment.collect(&probe, &probe.first, &postings, hits)?;
+                    }
+                    if hits.len() > hits_max {
+                        return Ok(false);
+                    }
+                }
+            }
+            Ok(true)
+        })
+    }
+
+    fn probes(&mut self, Value(value): &Value) -> Result<Vec<Probe>, IndexError> {
+        let term = |field, value: &Observable, relation| {
+            let covered_by = (relation == Relation::Covers).then(|| value.clone());
+            Probe { field, first: encode(value), last: None, relation, covered_by }
+        };
+        let mut probes = vec![term(VALUES, value, Relation::Exact)];
+        if matches!(value, Observable::Domain(_) | Observable::Address(_)) {
+            probes.push(term(CONTAINERS, value, Relation::Within));
+        }
+        let containers = containers(value);
+        probes.extend(containers.iter().map(|container| term(VALUES, container, Relation::Covers)));
+        let Some(network) = containers.iter().chain([value]).find_map(network_of) else { return Ok(probes) };
+        for &length in self.lengths_of(network.addr())? {
+            if length < network.prefix_len() {
+                let covering = IpNet::new_assert(network.addr(), length).trunc();
+                probes.push(term(VALUES, &Observable::Network(covering), Relation::Covers));
+            } else if length > network.prefix_len() {
+                probes.extend([VALUES, CONTAINERS].map(|field| Probe {
+                    field,
+                    first: encode_address(network.network(), length),
+                    last: Some(encode_address(network.broadcast(), length)),
+                    relation: Relation::Within,
+                    covered_by: None,
+                }));
+            }
+        }
+        Ok(probes)
+    }
+
+    /// Returns the prefix lengths that occur in the address family of `address`.
+    fn lengths_of(&mut self, address: IpAddr) -> Result<&[u8], IndexError> {
+        let length_max = IpNet::from(address).max_prefix_len();
+        if !self.lengths.contains_key(&length_max) {
+            let mut lengths = Vec::new();
+            for length in 0..=length_max {
+                let marker = &encode_address(address, length)[..LENGTH_MARKER_BYTES];
+                for segment in &self.segments {
+                    if segment.values.terms().get(marker)?.is_some() {
+                        lengths.push(length);
+                        break;
+                    }
+                }
+            }
+            self.lengths.insert(length_max, lengths);
+        }
+        Ok(&self.lengths[&length_max])
+    }
+}
+
+impl Segment<'_> {
+    fn field(&self, field: Field) -> &InvertedIndexReader {
+        if field == VALUES { &self.values } else { &self.containers }
+    }
+
+    /// Returns the key of `document`, unless it has been removed.
+    fn key_of(&self, document: DocId) -> Option<u64> {
+        self.keys.first(document).filter(|_| !self.reader.is_deleted(document))
+    }
+
+    fn collect(&self, probe: &Probe, term: &[u8], postings: &TermInfo, hits: &mut Vec<Hit>) -> Result<(), IndexError> {
+        let marked = |field: &InvertedIndexReader| match field.terms().get(qualified(probe.field, term))? {
+            Some(postings) => documents(field, &postings),
+            None => Ok(Vec::new()),
+        };
+        let (context, sighted) = (marked(&self.context)?, marked(&self.sighted)?);
+        for document in documents(self.field(probe.field), postings)? {
+            hits.extend(self.key_of(document).map(|key| Hit {
+                key,
+                relation: probe.relation,
+                covered_by: probe.covered_by.clone(),
+                is_context: context.binary_search(&document).is_ok(),
+                has_sighting: sighted.binary_search(&document).is_ok(),
+            }));
+        }
+        Ok(())
+    }
+}
+
+/// Reads a posting list, in ascending order.
+fn documents(field: &InvertedIndexReader, postings: &TermInfo) -> Result<Vec<DocId>, IndexError> {
+    let mut blocks = field.read_block_postings_from_terminfo(postings, IndexRecordOption::Basic)?;
+    let mut all = Vec::new();
+    while !blocks.docs().is_empty() {
+        all.extend_from_slice(blocks.docs());
+        blocks.advance();
+    }
+    Ok(all)
+}
