@@ -10,8 +10,8 @@ mod indicator;
 #[cfg(test)]
 mod tests;
 
+use core::net::IpAddr;
 use std::fmt;
-use std::net::IpAddr;
 
 use email_address::EmailAddress;
 use idna::AsciiDenyList;

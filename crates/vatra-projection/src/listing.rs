@@ -282,6 +282,17 @@ impl Listing {
         self.slot(&record).map(|slot| &self.rows[slot]).filter(|row| !row.is_hidden)
     }
 
+    /// Returns the row of the record that was created at `position`, if it is visible or only withheld.
+    pub fn created_at(&self, position: Position) -> Option<&ListRow> {
+        let slot = self.rows.binary_search_by_key(&position, |row| row.created).ok()?;
+        Some(&self.rows[slot]).filter(|row| !row.is_hidden)
+    }
+
+    /// Returns the rows created after `after`, oldest first, including hidden and withheld rows.
+    pub fn all_after(&self, after: Position) -> impl Iterator<Item = &ListRow> {
+        self.rows[self.rows.partition_point(|row| row.created <= after)..].iter()
+    }
+
     /// Returns the visible rows created before `before`, newest first.
     pub fn newest_first(&self, before: Option<Position>) -> impl Iterator<Item = &ListRow> {
         let end = before.map_or(self.rows.len(), |before| self.rows.partition_point(|row| row.created < before));
@@ -290,8 +301,7 @@ impl Listing {
 
     /// Returns the visible rows created after `after`, oldest first.
     pub fn oldest_first(&self, after: Option<Position>) -> impl Iterator<Item = &ListRow> {
-        let start = after.map_or(0, |after| self.rows.partition_point(|row| row.created <= after));
-        self.rows[start..].iter().filter(|row| !row.is_hidden && row.withheld_by.is_none())
+        self.all_after(after.unwrap_or(Position(0))).filter(|row| !row.is_hidden && row.withheld_by.is_none())
     }
 }
 

@@ -99,14 +99,7 @@ enum Condition {
 
 impl Condition {
     fn needs_view(&self) -> bool {
-        matches!(
-            self,
-            Condition::Class(_)
-                | Condition::Exercise(_)
-                | Condition::Text(_)
-                | Condition::ExternalId(_)
-                | Condition::Awaiting(_)
-        )
+        matches!(self, Condition::Exercise(_) | Condition::Text(_) | Condition::ExternalId(_) | Condition::Awaiting(_))
     }
 
     /// Returns whether the current view can be used to evaluate this condition for the `earlier` state of the record.
@@ -115,8 +108,6 @@ impl Condition {
             Condition::Awaiting(_) => earlier.ack_hash == now.ack_hash,
             // These fields are immutable.
             Condition::ExternalId(_) | Condition::Exercise(_) => true,
-            // The earlier summary already contains the earlier class.
-            Condition::Class(_) => false,
             _ => earlier.text_hash == now.text_hash,
         }
     }
@@ -213,6 +204,18 @@ impl Filter {
         self.conditions.iter().any(Condition::needs_view)
     }
 
+    /// Returns the name of the first condition that needs the view, if there is one.
+    #[must_use]
+    pub fn first_that_needs_view(&self) -> Option<&'static str> {
+        self.conditions.iter().find(|condition| condition.needs_view()).map(Condition::key)
+    }
+
+    /// Removes the `text` conditions and returns their values in lower case, for a caller that uses a search index.
+    pub fn take_text(&mut self) -> Vec<String> {
+        let texts = self.conditions.extract_if(.., |condition| matches!(condition, Condition::Text(_)));
+        texts.filter_map(|condition| if let Condition::Text(text) = condition { Some(text) } else { None }).collect()
+    }
+
     /// Returns whether a record meets the conditions that can be evaluated on its summary.
     #[must_use]
     pub fn matches_summary(&self, summary: &Summary) -> bool {
@@ -240,7 +243,7 @@ impl Filter {
         })
     }
 
-    /// Returns whether a record meets the conditions that need its JSON view: class, exercise, text, external ID and
+    /// Returns whether a record meets the conditions that need its JSON view: exercise, text, external ID and
     /// acknowledgements.
     ///
     /// If the filter has such a condition, an invalid view never matches.
@@ -258,7 +261,6 @@ impl Filter {
         }
         let Ok(fields) = serde_json::from_slice::<ViewFields<'_>>(view) else { return false };
         selected.all(|condition| match condition {
-            Condition::Class(accepted) => fields.class.is_some_and(|class| accepted & bit(class as u8) != 0),
             Condition::Exercise(wanted) => fields.exercise.as_ref() == Some(wanted),
             Condition::Text(wanted) => fields.contains_text(wanted),
             Condition::ExternalId(wanted) => fields.has_external_id(wanted),
@@ -288,7 +290,6 @@ impl Filter {
 #[derive(Deserialize)]
 struct ViewFields<'a> {
     exercise: Option<Exercise>,
-    class: Option<Class>,
     #[serde(borrow)]
     external_id: Option<Cow<'a, str>>,
     #[serde(borrow)]

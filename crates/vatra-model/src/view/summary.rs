@@ -9,12 +9,12 @@ use crate::change::RecordKind;
 use crate::class::Class;
 use crate::ids::MemberCode;
 use crate::schema::enums::{AlertKind, AlertStatus, ContactStatus, Severity, Tlp};
-use crate::view::{AlertView, ContactView, PartView, View};
+use crate::view::{AlertView, ContactView, Contents, PartView, View};
 
 /// The fields of a view that are stored in an index row.
 ///
 /// The encoding is, in order: `record kind << 4 | tlp`, `alert kind << 4 | severity`, `status << 4 | flags`, `exercise
-/// << 7 | class + 1` (0 if there is no class), `sectors u32 LE`, `owner [8]`, `item [8]`, `text_hash u32 LE` and
+/// << 7 | contents << 3 | class + 1` (0 if there is no class), `sectors u32 LE`, `owner [8]`, `item [8]`, `text_hash u32 LE` and
 /// `ack_hash u32 LE`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Summary {
@@ -38,6 +38,8 @@ pub struct Summary {
     pub is_exercise: bool,
     /// Class of an alert, or `None` for other records.
     pub class: Option<Class>,
+    /// The optional content that an alert has.
+    pub contents: Contents,
     /// Bit set of the affected sectors.
     pub sectors: u32,
     /// Member that created the record.
@@ -84,6 +86,9 @@ const FLAG_CONFLICTS: u8 = 2;
 const FLAG_EXPIRED: u8 = 4;
 const FLAG_SEALED: u8 = 8;
 const FLAG_EXERCISE: u8 = 128;
+const CLASS_MASK: u8 = 7;
+/// Bits for the fields of [`Contents`], in their order.
+const CONTENT_FLAGS: [u8; 4] = [8, 16, 32, 64];
 /// Alert kind code for records that are not alerts. No `AlertKind` has this number.
 const NO_ALERT_KIND: u8 = 15;
 
@@ -108,6 +113,7 @@ impl Summary {
             cancel_disputed: alert.cancel_disputed,
             has_conflicts: !alert.conflicts.is_empty(),
             class: Some(alert.class),
+            contents: alert.contents(),
             sectors: alert.sectors.iter().fold(0, |bits, sector| bits | sector.bit()),
             owner: alert.owner,
             item: ItemTag::of(alert).filter(|_| alert.exercise.is_none()),
@@ -135,6 +141,7 @@ impl Summary {
             cancel_disputed: false,
             has_conflicts: !contact.conflicts.is_empty(),
             class: None,
+            contents: Contents::default(),
             sectors: 0,
             owner: contact.owner,
             item: None,
@@ -163,6 +170,7 @@ impl Summary {
             cancel_disputed: false,
             has_conflicts: !part.conflicts.is_empty(),
             class: None,
+            contents: Contents::default(),
             sectors: 0,
             owner: part.owner,
             item: None,
@@ -186,6 +194,9 @@ impl Summary {
         let sealed = if self.is_sealed { FLAG_SEALED } else { 0 };
         bytes[2] = ((self.status as u8) << 4) | sealed | disputed | conflicts | expired;
         bytes[3] = self.class.map_or(0, |class| class as u8 + 1) | if self.is_exercise { FLAG_EXERCISE } else { 0 };
+        let Contents { has_indicators, has_vulnerabilities, has_instruction, has_annotations } = self.contents;
+        let contents = [has_indicators, has_vulnerabilities, has_instruction, has_annotations].into_iter();
+        bytes[3] |= contents.zip(CONTENT_FLAGS).map(|(is_set, flag)| u8::from(is_set) * flag).sum::<u8>();
         bytes[4..8].copy_from_slice(&self.sectors.to_le_bytes());
         bytes[8..16].copy_from_slice(&self.owner.padded());
         bytes[16..24].copy_from_slice(&self.item.map_or([0; 8], |item| item.0));
@@ -207,7 +218,10 @@ impl Summary {
             number => Some(*AlertKind::ALL.get(at(number))?),
         };
         let owner_len = owner.iter().position(|b| *b == 0).unwrap_or(owner.len());
+        let [has_indicators, has_vulnerabilities, has_instruction, has_annotations] =
+            CONTENT_FLAGS.map(|flag| class & flag != 0);
         Some(Summary {
+            contents: Contents { has_indicators, has_vulnerabilities, has_instruction, has_annotations },
             record_kind: RecordKind::from_u8(kind_tlp >> 4)?,
             tlp: *Tlp::ALL.get(at(kind_tlp & 15))?,
             alert_kind,
@@ -216,7 +230,7 @@ impl Summary {
             cancel_disputed: status_flags & FLAG_DISPUTED != 0,
             has_conflicts: status_flags & FLAG_CONFLICTS != 0,
             is_exercise: class & FLAG_EXERCISE != 0,
-            class: (class & !FLAG_EXERCISE).checked_sub(1).and_then(Class::from_u8),
+            class: (class & CLASS_MASK).checked_sub(1).and_then(Class::from_u8),
             sectors: u32::from_le_bytes([s0, s1, s2, s3]),
             owner: std::str::from_utf8(&owner[..owner_len]).ok()?.parse().ok()?,
             item: Some(*item).filter(|tag| *tag != [0; 8]).map(ItemTag),
@@ -261,7 +275,8 @@ mod tests {
             status: AlertStatus::Cancelled,
             cancel_disputed: true,
             has_conflicts: true,
-            class: Some(Class::Flash),
+            class: Some(Class::Bulk),
+            contents: Contents { has_indicators: true, has_annotations: true, ..Contents::default() },
             sectors: 0x8000_0001,
             owner: "NATO".parse().expect("valid member code"),
             item: Some(ItemTag([9; 8])),

@@ -22,11 +22,16 @@ const BYTES_MAX: usize = 32 << 20;
 pub struct ListItem {
     /// The record ID.
     pub record: RecordId,
-    summary: Summary,
+    /// The summary, without regard to expiry.
+    pub summary: Summary,
     expires: Option<Expiry>,
     json: Arc<[u8]>,
     /// A tag that identifies this version of the record's core section.
     pub version: String,
+    /// The title, if the record is an alert.
+    pub title: String,
+    /// The local time at which this node first stored the record.
+    pub received_at: Option<WallMs>,
     /// The members that may read the record, or `None` for the whole federation.
     pub audience: Option<Audience>,
     /// The response status of each member, if the record is an alert.
@@ -109,6 +114,7 @@ impl ListItem {
     /// Returns the item's approximate size in bytes.
     fn bytes(&self) -> usize {
         self.json.len()
+            + self.title.len()
             + self.sources.len() * size_of::<SourceEntry>()
             + self.responses.len() * size_of::<ResponseStatus>()
     }
@@ -161,7 +167,8 @@ impl Views {
     pub fn current_item(&self, snapshot: &Snapshot, record: RecordId) -> Result<Option<ListItem>> {
         let Some(view) = self.user_view(snapshot, record)? else { return Ok(None) };
         let mut json = view.canonical_bytes();
-        if let Some(received_at) = received_at(snapshot, record)? {
+        let received_at = received_at(snapshot, record)?;
+        if let Some(received_at) = received_at {
             json = with_field(json, "received_at", &received_at);
         }
         let (statuses, sources) = match &view {
@@ -175,10 +182,24 @@ impl Views {
             expires,
             json: json.into(),
             version: view.version_tag(),
+            title: view.as_alert().map(|alert| alert.title.clone()).unwrap_or_default(),
+            received_at,
             audience: view.audience().cloned(),
             responses: statuses,
             sources,
         }))
+    }
+
+    /// Returns the view of `record`. For an alert, it includes the indicators of the parts that are stored on this node.
+    pub fn whole_view(&self, snapshot: &Snapshot, record: RecordId) -> Result<Option<View>> {
+        let mut view = self.view(snapshot, record)?;
+        if let Some(View::Alert(alert)) = &mut view
+            && !alert.parts.is_empty()
+        {
+            let parts = self.part_views(snapshot, alert)?;
+            alert.inline_parts(parts);
+        }
+        Ok(view)
     }
 
     /// Returns the entries that make up `record`.
@@ -211,12 +232,12 @@ impl Views {
 }
 
 /// Extracts the status of each member's response to an alert.
-pub fn response_statuses(responses: &BTreeMap<MemberCode, ResponseView>) -> BTreeMap<MemberCode, ResponseStatus> {
+fn response_statuses(responses: &BTreeMap<MemberCode, ResponseView>) -> BTreeMap<MemberCode, ResponseStatus> {
     responses.iter().map(|(member, response)| (*member, response.into())).collect()
 }
 
 /// Returns the local time at which this node first stored `record`.
-pub fn received_at(snapshot: &Snapshot, record: RecordId) -> Result<Option<WallMs>> {
+fn received_at(snapshot: &Snapshot, record: RecordId) -> Result<Option<WallMs>> {
     let Some(id) = snapshot.id(record)? else { return Ok(None) };
     Ok(snapshot.stream_row(id.created)?.map(|row| row.received))
 }

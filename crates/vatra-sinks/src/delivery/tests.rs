@@ -63,6 +63,7 @@ fn event(number: u64) -> StoredEvent {
             is_expired: false,
             text_hash: 0,
             ack_hash: 0,
+            contents: Default::default(),
             is_sealed: false,
             is_exercise: false,
         }),

@@ -20,6 +20,7 @@ fn alert() -> Summary {
         is_expired: false,
         text_hash: 0,
         ack_hash: 0,
+        contents: Default::default(),
         is_sealed: false,
         is_exercise: false,
     }

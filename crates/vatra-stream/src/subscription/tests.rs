@@ -77,6 +77,7 @@ fn stored(position: u64, severity: Severity) -> StoredEvent {
             is_expired: false,
             text_hash: 0,
             ack_hash: 0,
+            contents: Default::default(),
             is_sealed: false,
             is_exercise: false,
         }),
