@@ -18,6 +18,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("vatra-replica", &["vatra-model", "vatra-seal"]),
     ("vatra-bundle", &["vatra-model"]),
     ("vatra-formats", &["vatra-model"]),
+    ("vatra-search", &["vatra-model", "vatra-formats"]),
     ("vatra-store", &["vatra-model"]),
     ("vatra-stream", &["vatra-model", "vatra-store"]),
     (
@@ -42,6 +43,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "vatra-stream",
             "vatra-projection",
             "vatra-formats",
+            "vatra-search",
             "vatra-sinks",
             "vatra-site",
             "vatra-transport",
@@ -78,6 +80,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "vatra-stream",
             "vatra-node",
             "vatra-client",
+            "vatra-search",
         ],
     ),
 ];
@@ -85,6 +88,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
 /// Heavy dependencies, each with the only crate that may use it, so that it can be replaced in one place.
 const HEAVY_DEPENDENCIES: &[(&str, &str)] = &[
     ("automerge", "vatra-record"),
+    ("tantivy", "vatra-search"),
     ("redb", "vatra-store"),
     ("sled", "vatra-store"),
     ("quinn", "vatra-transport"),

@@ -40,6 +40,7 @@ mod reload;
 mod restarts;
 mod revocations;
 mod sealing;
+mod search;
 mod secrecy;
 mod sharing;
 mod sink_trust;

@@ -48,6 +48,8 @@ json_bodies! {
     required CutRequest => CutRequest::from_json, {"members": ["LT"], "seconds": 600, "reason": "Exercise"};
     required QuarantineBody => parse, {"origin": "LT", "reason": "Flood of false alerts"};
     required LoginBody => parse, {"code": "0123456789abcdef0123456789abcdef"};
+    required LookupBody => parse, {"values": ["203.0.113.7", "bad[.]example"]};
+    required ExtractBody => parse, {"text": "The loader contacts hxxps://bad[.]example/login and 203.0.113[.]7."};
     required SubscriptionRequest => parse;
     required AcknowledgeBody => parse;
     required ReplayBody => parse;

@@ -34,6 +34,14 @@ pub const PAGE_ITEMS_DEFAULT: usize = 100;
 pub const PAGE_ITEMS_MAX: usize = 1000;
 /// Maximum number of alerts in each list of a duty report.
 pub const DUTY_ALERTS_MAX: usize = 500;
+/// Maximum number of values in one indicator lookup.
+pub const LOOKUP_VALUES_MAX: usize = 10_000;
+/// Maximum number of alerts that a lookup lists for one value.
+pub const LOOKUP_ALERTS_MAX: usize = 10;
+/// Maximum number of matching indicators that one lookup examines, for all its values together.
+pub const LOOKUP_MATCHES_MAX: usize = 1_000_000;
+/// Maximum size of a text from which indicators are extracted.
+pub const EXTRACT_BYTES_MAX: usize = 1024 * 1024;
 /// Size at which a page ends. The page's last item may take it past this size.
 pub const PAGE_BYTES_MAX: usize = 1024 * 1024;
 /// Target size of the chunks in which a page is read from the store. A chunk has at least one item.

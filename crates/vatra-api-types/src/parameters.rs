@@ -61,6 +61,8 @@ group! {
         grouped: bool,
         /// Return only the record with this id. The first 8 digits or the reference code are sufficient
         id: Option<RecordPrefix>,
+        /// Return only alerts with an indicator that is this value, covers it or is within it. It may be defanged
+        indicator: Option<String>,
         filters: Filters,
     }
 }
@@ -337,7 +339,10 @@ impl Part for Filters {
                 "awaiting" => {
                     "Match active alerts that one of these members has not acknowledged at their current severity"
                 }
-                "text" => "Case-insensitive search in title, body, instruction, name, agency, team and id",
+                "text" => {
+                    "In a list of alerts: words, \"phrases\", prefixes* and indicator values, all of which must match. \
+                     Elsewhere: a substring of the title, body, instruction, name, agency, team or id. Case is ignored"
+                }
                 _ => {
                     "Comma-separated values, any of which may match. Repeat the parameter to require several conditions"
                 }

@@ -92,7 +92,7 @@ impl Query {
     }
 
     /// Removes and returns all parameters that have one of `names`.
-    pub(crate) fn take_all(&mut self, names: &[&'static str]) -> Vec<(String, String)> {
+    pub fn take_all(&mut self, names: &[&'static str]) -> Vec<(String, String)> {
         self.known.extend(names);
         self.pairs.extract_if(.., |(name, _)| names.contains(&name.as_str())).collect()
     }

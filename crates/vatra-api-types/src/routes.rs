@@ -105,6 +105,16 @@ routes! {
     /// Get the delivery state of an alert at each member
     GET "/api/v1/alerts/{id}/reach" READ ReadAlertReach { id: RecordId } -> Reach => alerts::reach;
 
+    /// Find the alerts that list any of up to 10,000 indicator values, and the members that sighted them
+    POST "/api/v1/indicators/lookup" READ LookUpIndicators { filters: Filters, body: LookupBody }
+        -> LookupResult => indicators::look_up, describe: |spec| {
+        let needs_view = ["text", "external_id", "awaiting", "exercise"];
+        spec.parameters.retain(|parameter| needs_view.iter().all(|name| parameter["name"] != *name));
+    };
+
+    /// Extract indicators from free text, without storing anything
+    POST "/api/v1/indicators/extract" READ ExtractIndicators { body: ExtractBody } -> ExtractionResult => indicators::extract;
+
     /// List the contacts of all members
     GET "/api/v1/contacts" READ ListContacts { query: ListParameters } -> PageResponse<Stored<ContactView>> => contacts::list;
 
@@ -349,7 +359,13 @@ mod tests {
             assert!(seen.insert((path, method.as_str())), "duplicate route {method} {path}");
             let is_open = matches!(operation, Operation::Live | Operation::Ready | Operation::Login);
             assert_eq!(*access == Access::Open, is_open, "{path}");
-            let is_allowed_for_subscribers = matches!(operation, Operation::OfferLogin | Operation::AcknowledgeStream);
+            let is_allowed_for_subscribers = matches!(
+                operation,
+                Operation::OfferLogin
+                    | Operation::AcknowledgeStream
+                    | Operation::LookUpIndicators
+                    | Operation::ExtractIndicators
+            );
             let writes = !method.is_safe() && !is_allowed_for_subscribers;
             assert!(!writes || *access != READ, "{method} {path} writes but requires only the subscriber role");
         }

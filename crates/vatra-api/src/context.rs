@@ -16,9 +16,11 @@ use prometheus_client::registry::Registry;
 use tokio::sync::Semaphore;
 use vatra_api_types::limits::{BODY_BYTES_MAX, BULK_LARGE_GROUPS_IN_FLIGHT};
 use vatra_api_types::{Endpoint, Problem, Query, RawRequest};
+use vatra_formats::export::blocklist::Allowlist;
 use vatra_model::pacing::Rate;
 use vatra_stream::Hub;
 
+use crate::feed_cache::FeedCache;
 use crate::inbox::InboxStorage;
 use crate::middleware::auth::{Authenticator, Token};
 use crate::middleware::body::{check_content_encoding, check_content_length, collect_body};
@@ -42,6 +44,8 @@ pub struct ApiConfig {
     pub origins: Vec<String>,
     /// Directory for TAXII submissions, created on first use.
     pub inbox: PathBuf,
+    /// Values that blocklists must never cover.
+    pub allowlist: Arc<Allowlist>,
     /// Timeout for non-streaming requests. If too low, writes fail while the disk is busy.
     pub request_timeout: Duration,
     /// Timeout for receiving a request body. For bulk requests and bundle imports, the maximum idle time between
@@ -73,6 +77,7 @@ impl Default for ApiConfig {
             tokens: Vec::new(),
             origins: Vec::new(),
             inbox: "inbox".into(),
+            allowlist: Arc::default(),
             request_timeout: Duration::from_secs(30),
             body_timeout: Duration::from_secs(30),
             connections_max: 4096 + 1024,
@@ -129,6 +134,8 @@ impl<S: Service> Api<S> {
                 origins: AllowedOrigins::new(origins),
                 logins: LoginCodes::default(),
                 inbox: Arc::new(InboxStorage::new(config.inbox.clone())),
+                feeds: FeedCache::default(),
+                allowlist: Mutex::new((0, config.allowlist.clone())),
                 decisions: Arc::new(Semaphore::new(1)),
                 bundle_bytes_max: config.bundle_bytes_max.into(),
                 pools,
@@ -141,7 +148,7 @@ impl<S: Service> Api<S> {
         }
     }
 
-    /// Applies the tokens, origins and bundle size limit of `config`, and the hub's current subscriber limit, without a
+    /// Applies the tokens, origins, allowlist and bundle size limit of `config`, and the hub's current subscriber limit, without a
     /// restart.
     ///
     /// Streams opened with a token that was removed or changed are closed. All other settings are ignored.
@@ -149,6 +156,10 @@ impl<S: Service> Api<S> {
         let shared = &self.shared;
         shared.authenticator.set_tokens(&config.tokens);
         shared.origins.set(config.origins);
+        let mut allowlist = shared.allowlist.lock();
+        if allowlist.1 != config.allowlist {
+            *allowlist = (allowlist.0 + 1, config.allowlist);
+        }
         shared.bundle_bytes_max.store(config.bundle_bytes_max, Ordering::Relaxed);
         shared.pools.subscribers.set_max(shared.hub.subscribers_max());
     }
@@ -190,6 +201,9 @@ pub(crate) struct ApiState<S> {
     /// Serialises the release and rejection of inbox submissions.
     pub(crate) decisions: Arc<Semaphore>,
     pub(crate) origins: AllowedOrigins,
+    pub(crate) feeds: FeedCache,
+    /// The allowlist of the blocklists, after the number of times that it has been replaced.
+    pub(crate) allowlist: Mutex<(u64, Arc<Allowlist>)>,
 }
 
 /// Resource pools that are shared fairly between clients.

@@ -1,20 +1,23 @@
-//! Pollable feeds in MISP, CAP, CSAF and vCard formats.
+//! Pollable feeds in MISP, CAP, CSAF and vCard formats, and blocklists.
+
+mod blocklists;
 
 use std::sync::Arc;
 
 use axum::body::Body;
 use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE, ETAG, IF_NONE_MATCH};
-use axum::http::{HeaderName, Method, StatusCode};
+use axum::http::{HeaderMap, HeaderName, Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use futures::{StreamExt, stream};
 use sha2::{Digest, Sha256};
 use uuid::Uuid;
 use vatra_api_types::Problem;
-use vatra_formats::export::{Publisher, cap, csaf, misp, record_uuid, tlp_label, vcard};
+use vatra_formats::export::{Publisher, blocklist, cap, csaf, misp, record_uuid, tlp_label, vcard};
 use vatra_model::schema::enums::{AlertKind, ContactStatus, Tlp};
 use vatra_model::{MemberCode, RecordId, RecordKind, WallMs};
 
 use crate::context::Call;
+use crate::feed_cache::CachedFile;
 use crate::middleware::audit::audit_reads;
 use crate::service::{ArchiveEntry, ArchiveQuery, ExportedRecord, Service, blocking};
 
@@ -28,7 +31,7 @@ const READ_BATCH_RECORDS: usize = 64;
 const TLP_HEADER: HeaderName = HeaderName::from_static("vatra-tlp");
 
 /// A file served under `/feeds/`.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug)]
 enum FeedFile {
     MispManifest,
     MispHashes,
@@ -124,10 +127,26 @@ impl FeedFile {
     }
 }
 
+/// Returns whether the request's `If-None-Match` lists `etag`, by weak comparison (RFC 9110, section 13.1.2).
+fn has_etag(headers: &HeaderMap, etag: &str) -> bool {
+    let mut tags = headers.get_all(IF_NONE_MATCH).iter().filter_map(|tags| tags.to_str().ok());
+    tags.any(|tags| tags.contains(etag.trim_start_matches("W/")))
+}
+
+fn headers(etag: &str, media_type: &str, tlp: Tlp) -> [(HeaderName, String); 4] {
+    [
+        (ETAG, etag.to_owned()),
+        (CACHE_CONTROL, "private, no-cache".to_owned()),
+        (CONTENT_TYPE, media_type.to_owned()),
+        (TLP_HEADER, tlp_label(tlp)),
+    ]
+}
+
 pub(crate) async fn serve<S: Service>(call: Call<S>) -> Result<Response, Problem> {
     let not_found = || {
-        Problem::not_found("feed file not found")
-            .with_remedy("start from misp/manifest.json, cap.atom, csaf/changes.csv or roster.vcf under /feeds/")
+        Problem::not_found("feed file not found").with_remedy(
+            "start from misp/manifest.json, cap.atom, csaf/changes.csv, indicators/ip.txt or roster.vcf under /feeds/",
+        )
     };
     let path = call.path_parameter("rest");
     let (is_exercise, base_path, path) = match path.strip_prefix("exercise/") {
@@ -135,10 +154,13 @@ pub(crate) async fn serve<S: Service>(call: Call<S>) -> Result<Response, Problem
         None => (false, "/feeds/cap", path),
     };
     call.caller.check_realm(is_exercise)?;
-    let file = FeedFile::from_path(path).ok_or_else(not_found)?;
     if !matches!(*call.request.method(), Method::GET | Method::HEAD) {
         return Err(Problem::method_not_allowed("GET"));
     }
+    if let Some(format) = path.strip_prefix("indicators/").and_then(blocklist::Format::from_file_name) {
+        return blocklists::serve(call, format, is_exercise).await;
+    }
+    let file = FeedFile::from_path(path).ok_or_else(not_found)?;
     call.query()?.finish()?;
     // MISP redistributes fetched events regardless of their markings, so cap the clearance at AMBER. By issuing an
     // AMBER token, the operator asserts that this MISP instance does not redistribute.
@@ -149,8 +171,18 @@ pub(crate) async fn serve<S: Service>(call: Call<S>) -> Result<Response, Problem
     };
     let kind = if matches!(file, FeedFile::Roster(_)) { RecordKind::Contact } else { RecordKind::Alert };
     let limit = if matches!(file, FeedFile::CapFeed(_)) { ATOM_ENTRIES_MAX } else { usize::MAX };
-    let slot = call.api.shared.pools.searches.acquire(&call.caller, 1)?;
     let archive = call.service().archive();
+    let mut publisher = archive.publisher();
+    if is_exercise {
+        publisher.sender.insert_str(0, "exercise.");
+    }
+    let (key, generation) = (format!("{file:?} {clearance} {publisher:?}"), archive.generation());
+    let is_current =
+        |known: &CachedFile| known.generation == generation && has_etag(call.request.headers(), &known.etag);
+    if let Some(known) = call.api.shared.feeds.get(&key).filter(is_current) {
+        return Ok((StatusCode::NOT_MODIFIED, headers(&known.etag, file.media_type(), known.tlp)).into_response());
+    }
+    let slot = call.api.shared.pools.searches.acquire(&call.caller, 1)?;
     let records = blocking(archive.clone(), move |archive| {
         Ok(archive.select(&ArchiveQuery {
             kind,
@@ -163,28 +195,19 @@ pub(crate) async fn serve<S: Service>(call: Call<S>) -> Result<Response, Problem
     })
     .await?;
 
-    let mut publisher = archive.publisher();
-    if is_exercise {
-        publisher.sender.insert_str(0, "exercise.");
-    }
     let (publisher, newest) = (Arc::new(publisher), records.first().map_or(WallMs(0), |entry| entry.added));
     let version = Sha256::digest(format!("{publisher:?} {clearance} {newest} {}", records.len()));
     let etag = format!("\"{}\"", hex::encode(&version[..8]));
-    let is_cached = call
-        .request
-        .headers()
-        .get(IF_NONE_MATCH)
-        .and_then(|tags| tags.to_str().ok())
-        .is_some_and(|tags| tags.contains(&etag));
     // A record above the clearance is exported as a placeholder, which is labelled with the clearance.
     let tlp = records.iter().map(|entry| entry.summary.tlp.min(clearance)).max().unwrap_or(Tlp::Clear);
-    let label = tlp_label(tlp);
-    let headers = [
-        (ETAG, &*etag),
-        (CACHE_CONTROL, "private, no-cache"),
-        (CONTENT_TYPE, file.media_type()),
-        (TLP_HEADER, &*label),
-    ];
+    let (headers, is_cached) = (headers(&etag, file.media_type(), tlp), has_etag(call.request.headers(), &etag));
+    // Files of single records would only displace the others.
+    if records.len() > 1 {
+        call.api
+            .shared
+            .feeds
+            .insert(key, CachedFile { generation, inputs: 0, valid_until: None, etag, tlp, content: None });
+    }
     if is_cached {
         return Ok((StatusCode::NOT_MODIFIED, headers).into_response());
     }

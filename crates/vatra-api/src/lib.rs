@@ -60,6 +60,7 @@
 
 // Each module uses only those in the groups above it, which `chaos-tests/tests/workspace.rs` checks.
 mod console;
+mod feed_cache;
 mod openapi;
 mod response;
 mod service;

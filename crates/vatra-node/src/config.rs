@@ -27,6 +27,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use vatra_api::Tls;
+use vatra_formats::export::blocklist::Allowlist;
 use vatra_model::certificate::{NodeCertificate, SignedCertificate};
 use vatra_model::charter::{CHARTER_BYTES_MAX, Charter};
 use vatra_model::schema::enums::Tlp;
@@ -81,6 +82,8 @@ pub struct NodeConfig {
     pub sealing: SealingConfig,
     /// The destinations that sinks may deliver to, or `None` if they are not restricted.
     pub allowed_destinations: Option<Vec<Destination>>,
+    /// The values that blocklist feeds must never cover.
+    pub allowlist: Arc<Allowlist>,
     /// Settings for links to other nodes.
     pub mesh: MeshConfig,
     /// API listeners and access control.
@@ -151,6 +154,13 @@ pub struct StoreConfig {
     pub engine: EngineKind,
     /// Size of the engine's cache in MiB.
     pub cache_mib: usize,
+}
+
+impl StoreConfig {
+    /// Returns the directory of the search index, which is next to the store.
+    pub fn index_path(&self) -> PathBuf {
+        self.path.with_extension("index")
+    }
 }
 
 /// Peer, from one `[[peer]]` table.
@@ -253,6 +263,7 @@ impl NodeConfig {
         Ok(NodeConfig {
             dir: dir.to_owned(),
             sealing: SealingConfig { keys: sealing::load(dir)?, hold: file.hold(identity.member, &charter)? },
+            allowlist: Arc::new(file.allowlist()?),
             allowed_destinations: file.allowed_destinations()?,
             mesh,
             api,

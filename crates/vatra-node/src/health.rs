@@ -66,6 +66,11 @@ pub(crate) fn diagnose(facts: &Facts) -> Diagnosis {
             "start the other nodes of the site; if one is permanently gone, revoke it with `vatra node revoke`";
         findings.add(finding(IssueSeverity::Warning, "site-quorum", message, remedy));
     }
+    if let Some(problem) = &facts.search_problem {
+        let message = format!("searches may miss alerts, because the search index cannot be updated: {problem}");
+        let remedy = "check the free space and permissions of the node directory; the index is rebuilt automatically";
+        findings.add(finding(IssueSeverity::Warning, "search-index", message, remedy));
+    }
     for QuarantinedOrigin { origin, since, by, .. } in &facts.quarantined_origins {
         let message = format!("{by} has quarantined {origin}; its new alerts are withheld from this site's users");
         let remedy = format!("once it can be trusted again or is revoked, run `vatra quarantine release {origin}`");

@@ -43,6 +43,7 @@ use crate::runtime::mailbox::Mailbox;
 use crate::runtime::peer_policy::PeerPolicy;
 use crate::runtime::rate_limit::OriginRate;
 use crate::runtime::scrub::Scrub;
+use crate::runtime::search_index::SearchIndex;
 use crate::runtime::serve_queue::ServeQueue;
 use crate::runtime::served::ServedFile;
 use crate::service::recent::RecentEvents;
@@ -290,6 +291,9 @@ impl Node {
             trust,
             charter_changed: Notify::new(),
             listing: Arc::new(RwLock::new(Listing::load_with(core.views(), bounds)?)),
+            listing_changes: 0.into(),
+            quarantine_changes: 0.into(),
+            search: SearchIndex::default(),
             served,
             recent: Arc::new(RecentEvents::starting_at(end)),
             views: core.views().clone(),

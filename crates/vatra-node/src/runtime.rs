@@ -18,5 +18,6 @@ pub(crate) mod names;
 pub(crate) mod peer_policy;
 pub(crate) mod rate_limit;
 pub(crate) mod scrub;
+pub(crate) mod search_index;
 pub(crate) mod serve_queue;
 pub(crate) mod served;

@@ -19,6 +19,7 @@ mod publication;
 mod reach;
 pub(crate) mod recent;
 mod roster;
+mod search;
 mod sink_changes;
 mod sinks;
 mod site;
@@ -34,12 +35,12 @@ use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use vatra_api::{
     AlertService, Archive, ArchiveService, BundleDownload, BundleProgressSender, BundleRequest, BundleService,
     BundleUpload, Caller, ClaimRequest, ClaimService, CloseAction, HealthService, HistoryQuery, IndicatorsQuery,
-    LinkService, ListQuery, LogsQuery, MaintenanceService, NewAlert, Page, Readiness, ViewJson,
+    LinkService, ListQuery, LogsQuery, LookupQuery, MaintenanceService, NewAlert, Page, Readiness, ViewJson,
 };
 use vatra_api_types::{
     BundleImportResult, Claim, ClaimedAlert, ConflictWriters, CutRequest, CutTarget, Diagnosis, HistoryItem, IfMatch,
-    IndicatorPage, LogHead, Preview, Reach, ReaddressRequest, ReaddressResult, Receipt, ReloadResult, ServiceError,
-    ServiceErrorKind, Status,
+    IndicatorPage, LogHead, LookupResult, Preview, Reach, ReaddressRequest, ReaddressResult, Receipt, ReloadResult,
+    ServiceError, ServiceErrorKind, Status,
 };
 use vatra_model::draft::{AlertDraft, AlertPatch, Patched, ResponseDraft, SetPatch};
 use vatra_model::schema::alert_elements::TimelineEntry;
@@ -275,6 +276,10 @@ impl AlertService for NodeService {
 
     async fn indicators(&self, id: RecordId, query: IndicatorsQuery) -> Result<Option<IndicatorPage>, ServiceError> {
         self.read(move |inner| indicators::page(inner, id, &query)).await
+    }
+
+    async fn look_up(&self, query: LookupQuery) -> Result<LookupResult, ServiceError> {
+        self.read(move |inner| search::lookup(inner, &query)).await?
     }
 
     async fn history(&self, id: RecordId, query: HistoryQuery) -> Result<Page<HistoryItem>, ServiceError> {

@@ -53,6 +53,9 @@ class _IndicatorRequired(TypedDict):
 
 
 class _IndicatorOptional(TypedDict, total=False):
+    comment: str
+    first_seen: str
+    last_seen: str
     pattern: str
     to_ids: bool
     valid_from: str
@@ -480,6 +483,19 @@ class Problem(_ProblemRequired, _ProblemOptional):
     pass
 
 
+class IndicatorDraft(TypedDict, total=False):
+    comment: str
+    first_seen: str
+    iid: str
+    last_seen: str
+    pattern: str
+    to_ids: bool
+    type: str
+    valid_from: str
+    valid_until: str
+    value: str
+
+
 class _AlertDraftRequired(TypedDict):
     kind: AlertKind
     sectors: list[Sector]
@@ -503,7 +519,7 @@ _AlertDraftOptional = TypedDict("_AlertDraftOptional", {
     "expires": Union[str, None],
     "external_id": Union[str, None],
     "handling": list[Handling],
-    "indicators": list[Indicator],
+    "indicators": list[IndicatorDraft],
     "instruction": Union[str, None],
     "lang": Union[str, None],
     "onset": Union[str, None],
@@ -615,10 +631,18 @@ class AlertListItem(_AlertListItemRequired, _AlertListItemOptional):
     pass
 
 
-class AlertListItemPage(TypedDict):
+class _AlertListItemPageRequired(TypedDict):
     items: list[AlertListItem]
     next: Union[str, None]
     total: int
+
+
+class _AlertListItemPageOptional(TypedDict, total=False):
+    index_behind: bool
+
+
+class AlertListItemPage(_AlertListItemPageRequired, _AlertListItemPageOptional):
+    pass
 
 
 class Claim(TypedDict):
@@ -739,12 +763,12 @@ class HandlingChanges1(TypedDict, total=False):
 HandlingChanges = Union[list[Handling], HandlingChanges1]
 
 
-class IndicatorChanges1(TypedDict, total=False):
-    add: list[Indicator]
+class IndicatorDraftChanges1(TypedDict, total=False):
+    add: list[IndicatorDraft]
     remove: list[str]
 
 
-IndicatorChanges = Union[list[Indicator], IndicatorChanges1]
+IndicatorDraftChanges = Union[list[IndicatorDraft], IndicatorDraftChanges1]
 
 
 class ReferenceChanges1(TypedDict, total=False):
@@ -783,7 +807,7 @@ AlertPatch = TypedDict("AlertPatch", {
     "effective": Union[str, None],
     "expires": Union[str, None],
     "handling": HandlingChanges,
-    "indicators": IndicatorChanges,
+    "indicators": IndicatorDraftChanges,
     "instruction": Union[str, None],
     "lang": Union[str, None],
     "onset": Union[str, None],
@@ -947,6 +971,7 @@ ListParameters = TypedDict("ListParameters", {
     "external_id": str,
     "grouped": bool,
     "id": str,
+    "indicator": str,
     "kind": str,
     "limit": int,
     "min_severity": Severity,

@@ -70,6 +70,9 @@ pub struct PageResponse<T> {
     pub next: Option<CursorText>,
     /// Total number of items across all pages.
     pub total: u64,
+    /// Present if the search index is behind the store, so that matches may be missing. Repeat the request later.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub index_behind: bool,
 }
 
 /// A record's current state, with metadata from this node.

@@ -159,6 +159,7 @@ async fn own_alerts(
     let mut query = ListQuery {
         filter,
         id: None,
+        indicator: None,
         clearance: Tlp::Red,
         since: None,
         before: None,

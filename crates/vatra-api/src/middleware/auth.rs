@@ -6,6 +6,7 @@ use std::fmt;
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
+use axum::http::Uri;
 use axum::http::header::{AUTHORIZATION, HeaderMap};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
@@ -13,7 +14,7 @@ use parking_lot::{Mutex, RwLock};
 use sha2::{Digest as _, Sha256};
 use subtle::{Choice, ConditionallySelectable as _, ConstantTimeEq as _};
 use tokio::sync::watch;
-use vatra_api_types::{Problem, Role};
+use vatra_api_types::{Problem, Query, Role};
 use vatra_model::pacing::{Rate, TokenBucket};
 use vatra_model::schema::enums::Tlp;
 use vatra_model::{MemberCode, MonoMs};
@@ -185,6 +186,18 @@ pub(crate) fn basic_as_bearer(headers: &mut HeaderMap) -> Option<()> {
         value.to_str().ok()?.split_once(' ').filter(|(scheme, _)| scheme.eq_ignore_ascii_case("basic"))?;
     let pair = String::from_utf8(BASE64_STANDARD.decode(encoded).ok()?).ok()?;
     *value = format!("Bearer {}", pair.split_once(':')?.1).parse().ok()?;
+    Some(())
+}
+
+/// Copies the `token` parameter of a blocklist request into a bearer header, unless the request has credentials already.
+///
+/// Resolvers and firewalls often fetch a URL without any way to add a header. Returns `None` if nothing was changed.
+pub(crate) fn parameter_as_bearer(uri: &Uri, headers: &mut HeaderMap) -> Option<()> {
+    let is_blocklist =
+        ["/feeds/indicators/", "/feeds/exercise/indicators/"].iter().any(|it| uri.path().starts_with(it));
+    let query = uri.query().filter(|_| is_blocklist && !headers.contains_key(AUTHORIZATION))?;
+    let token: String = Query::parse(query).ok()?.take("token").ok()??;
+    headers.insert(AUTHORIZATION, format!("Bearer {token}").parse().ok()?);
     Some(())
 }
 

@@ -18,7 +18,7 @@ use crate::response::{Handled, Reply};
 use crate::routes::pages::{Chunk, ReadChunk, RecordList, list_query, page_position, page_reply, record_page};
 use crate::routes::records::{located, update_reply, view_reply};
 use crate::service::{
-    CloseAction, HistoryQuery, IndicatorsQuery, NewAlert, OnExisting, Page, Service, ViewJson, idempotent_nonce,
+    CloseAction, HistoryQuery, IndicatorsQuery, NewAlert, OnExisting, Service, ViewJson, idempotent_nonce,
 };
 
 pub(crate) async fn create<S: Service>(
@@ -152,9 +152,9 @@ pub(crate) async fn history<S: Service>(
 
 async fn read_history<S: Service>(api: &Api<S>, id: RecordId, query: HistoryQuery) -> Result<Chunk, Problem> {
     let page = api.shared.service.history(id, query).await?;
-    let write =
-        |item| serde_json::to_vec(item).expect("history items have string keys, so serialisation cannot fail").into();
-    Ok(Page { items: page.items.iter().map(write).collect(), next: page.next, total: page.total })
+    Ok(page.map(|item| {
+        serde_json::to_vec(&item).expect("history items have string keys, so serialisation cannot fail").into()
+    }))
 }
 
 pub(crate) async fn reach<S: Service>(call: Call<S>, ReadAlertReach { id }: ReadAlertReach) -> Handled<Reach> {

@@ -37,6 +37,7 @@ struct PageWriter<S> {
     items_left: usize,
     bytes_left: usize,
     has_items: bool,
+    is_index_behind: bool,
 }
 
 /// Builds the response for a page of at most `limit` items, given its first chunk.
@@ -61,6 +62,7 @@ pub(crate) fn page_reply<S: Service, T>(
         items_left: limit,
         bytes_left: PAGE_BYTES_MAX,
         has_items: false,
+        is_index_behind: false,
     };
     let mut text = format!("{start}\"items\":[").into_bytes();
     writer.write(first, &mut text);
@@ -95,6 +97,7 @@ impl<S: Service> PageWriter<S> {
             self.bytes_left = self.bytes_left.saturating_sub(item.len());
         }
         self.next = chunk.next;
+        self.is_index_behind |= chunk.is_index_behind;
     }
 
     /// Returns the next chunk, followed by the page trailer if it is the last.
@@ -126,7 +129,8 @@ impl<S: Service> PageWriter<S> {
     fn write_trailer(&self, text: &mut Vec<u8>) {
         let store = self.api.shared.hub.store_id();
         let next = Value::from(self.next.map(|position| Cursor { store, position }.to_string()));
-        text.extend_from_slice(format!("],\"next\":{next},\"total\":{}}}", self.total).as_bytes());
+        let behind = if self.is_index_behind { ",\"index_behind\":true" } else { "" };
+        text.extend_from_slice(format!("],\"next\":{next},\"total\":{}{behind}}}", self.total).as_bytes());
     }
 
     /// Charges a chunk to the client's memory share until it has been sent.
@@ -173,7 +177,8 @@ async fn read_records<S: Service>(
     list: RecordList,
     query: ListQuery,
 ) -> Result<Chunk, Problem> {
-    let _slot = query.filter.needs_view().then(|| api.shared.pools.searches.acquire(caller, 1)).transpose()?;
+    let is_search = query.filter.needs_view() || query.indicator.is_some();
+    let _slot = is_search.then(|| api.shared.pools.searches.acquire(caller, 1)).transpose()?;
     let service = &api.shared.service;
     let (action, page) = match list {
         RecordList::Alerts => ("listAlerts", service.alerts(query).await?),
@@ -187,19 +192,19 @@ async fn read_records<S: Service>(
 pub(crate) fn to_chunk(service: &impl Service, caller: &Caller, action: &'static str, page: Page<ViewJson>) -> Chunk {
     let grouped = page.items.iter().flat_map(|view| view.same_item.iter().copied());
     audit_reads(service, caller, action, page.items.iter().map(|view| (view.id, view.summary.tlp)).chain(grouped));
-    let items = page.items.into_iter().map(|view| Bytes::from_owner(view.json)).collect();
-    Page { items, next: page.next, total: page.total }
+    page.map(|view| Bytes::from_owner(view.json))
 }
 
 /// Validates the parameters of a list.
 pub(crate) fn list_query<S: Service>(call: &Call<S>, parameters: ListParameters) -> Result<ListQuery, Problem> {
-    let ListParameters { limit, cursor, since, grouped, id, filters } = parameters;
+    let ListParameters { limit, cursor, since, grouped, id, indicator, filters } = parameters;
     Ok(ListQuery {
         limit: limit.unwrap_or_default().0,
         before: page_position(call, cursor)?,
         since,
         filter: parse_filters(&filters)?,
         id,
+        indicator,
         clearance: call.caller.clearance(),
         is_grouped: grouped,
         // Grouping scans the whole list, so read the page in one chunk instead of repeating the scan.

@@ -33,6 +33,8 @@ impl<'s, S: Service> AuditGuard<'s, S> {
             // The console requests this route first after any kind of sign-in.
             Operation::ReadMe => true,
             Operation::Login | Operation::AcknowledgeStream => false,
+            // These requests only read. A lookup audits the restricted alerts that it returns.
+            Operation::LookUpIndicators | Operation::ExtractIndicators => false,
             _ => !call.request.method().is_safe(),
         };
         let objects = match route.operation {

@@ -26,7 +26,7 @@ use vatra_model::schema::enums::Tlp;
 
 use crate::context::{Api, ApiState, Call, Pools};
 use crate::middleware::audit::{audit_failed_authentication, with_source};
-use crate::middleware::auth::basic_as_bearer;
+use crate::middleware::auth::{basic_as_bearer, parameter_as_bearer};
 use crate::middleware::connections::Connection;
 use crate::response::{Handled, problem_response};
 use crate::routes::*;
@@ -127,9 +127,11 @@ impl<S: Service> Api<S> {
         self,
         route: &'static Route,
         params: Result<RawPathParams, RawPathParamsRejection>,
-        request: Request,
+        mut request: Request,
     ) -> Result<Response, Problem> {
         let shared = Arc::clone(&self.shared);
+        let uri = (route.operation == Operation::Feed).then(|| request.uri().clone());
+        let is_token_in_url = uri.is_some_and(|uri| parameter_as_bearer(&uri, request.headers_mut()).is_some());
         let connection: Option<Connection> = request.extensions().get().cloned();
         let is_encrypted = connection.as_ref().is_some_and(Connection::is_encrypted);
         let source = connection.as_ref().map(Connection::source);
@@ -140,6 +142,13 @@ impl<S: Service> Api<S> {
             Access::Open => Caller::new("", Role::Subscriber, Tlp::Clear),
             Access::Role(_) => shared.authenticate_client(route, request.headers(), connection).await?,
         };
+        // Proxies and resolvers log URLs, so do not let operators get used to putting a powerful token there.
+        if is_token_in_url && caller.role() > Role::Subscriber {
+            let problem = Problem::forbidden("only a subscriber token may be sent in the URL");
+            return Err(
+                problem.with_remedy("revoke this token, and create one with `vatra token add --role subscriber`")
+            );
+        }
         let params = params.map_err(|_| Problem::bad_request("request path is not valid UTF-8"))?;
         let params = params.iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
         let call = Call { api: self, caller: caller.connected_from(source), params, request, body: None };

@@ -16,10 +16,20 @@ pub trait ArchiveService {
 
 /// A node's records, ordered by the time of their last change on this node.
 ///
-/// Methods perform blocking disk I/O and must not be called on an async worker thread.
+/// `select` and `read` perform blocking disk I/O and must not be called on an async worker thread.
 pub trait Archive: Send + Sync {
     /// Returns the identity under which this node publishes records.
     fn publisher(&self) -> Publisher;
+
+    /// Returns the node's current time.
+    fn now(&self) -> WallMs;
+
+    /// Returns a number that changes whenever the result of [`Archive::select`] or [`Archive::read`] may have changed.
+    fn generation(&self) -> u64;
+
+    /// Returns a number that changes when an origin is quarantined or released, which changes what [`Archive::read`]
+    /// returns for the same entry.
+    fn quarantine_rules(&self) -> u64;
 
     /// Lists the records that the client may read, or may previously have read, in order of last change.
     fn select(&self, query: &ArchiveQuery<'_>) -> Vec<ArchiveEntry>;

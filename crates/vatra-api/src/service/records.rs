@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use sha2::{Digest as _, Sha256};
 use vatra_api_types::{
-    ConflictWriters, HistoryItem, IfMatch, IndicatorCursor, IndicatorPage, Preview, Reach, ReaddressRequest,
-    ReaddressResult, Receipt, ServiceError, Since,
+    ConflictWriters, HistoryItem, IfMatch, IndicatorCursor, IndicatorPage, LookupResult, Preview, Reach,
+    ReaddressRequest, ReaddressResult, Receipt, ServiceError, Since,
 };
 use vatra_model::draft::{AlertDraft, AlertPatch, ContactDraft, ContactPatch, ResponseDraft};
 use vatra_model::schema::enums::Tlp;
@@ -89,6 +89,9 @@ pub trait AlertService {
         id: RecordId,
         query: IndicatorsQuery,
     ) -> impl Future<Output = Result<Option<IndicatorPage>, ServiceError>> + Send;
+
+    /// Finds the alerts that have indicators related to the query's values.
+    fn look_up(&self, query: LookupQuery) -> impl Future<Output = Result<LookupResult, ServiceError>> + Send;
 
     /// Lists a record's changes in order of arrival. Returns `NotFound` if the record is not stored.
     fn history(
@@ -225,6 +228,8 @@ pub struct ListQuery {
     pub filter: Filter,
     /// Required prefix of the record id.
     pub id: Option<RecordPrefix>,
+    /// A value to which one of an alert's indicators must be related.
+    pub indicator: Option<String>,
     /// TLP clearance of the client. Records with a more restrictive label are omitted.
     pub clearance: Tlp,
     /// Restricts the list to records that changed on this node since this bound.
@@ -271,6 +276,34 @@ pub struct Page<T> {
     pub next: Option<Position>,
     /// Total number of items across all pages.
     pub total: u64,
+    /// Whether the list is the result of a search, and the index was behind the store.
+    pub is_index_behind: bool,
+}
+
+impl<T> Page<T> {
+    /// Creates a page that does not come from the search index.
+    #[must_use]
+    pub fn new(items: Vec<T>, next: Option<Position>, total: u64) -> Page<T> {
+        Page { items, next, total, is_index_behind: false }
+    }
+
+    /// Converts each item.
+    #[must_use]
+    pub fn map<U>(self, convert: impl FnMut(T) -> U) -> Page<U> {
+        let Page { items, next, total, is_index_behind } = self;
+        Page { items: items.into_iter().map(convert).collect(), next, total, is_index_behind }
+    }
+}
+
+/// Query for the alerts that list indicator values.
+#[derive(Clone, Debug)]
+pub struct LookupQuery {
+    /// The values, which may be defanged.
+    pub values: Vec<String>,
+    /// Conditions on the alerts. None of them needs the view.
+    pub filter: Filter,
+    /// TLP clearance of the client. Alerts with a more restrictive label are omitted.
+    pub clearance: Tlp,
 }
 
 /// One page of a member's contacts.

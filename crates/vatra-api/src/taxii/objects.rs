@@ -47,6 +47,19 @@ impl CollectionKind {
         }
     }
 
+    /// Returns whether the collection, or only the record `of`, may have an object of one of the requested types.
+    fn may_have_type(&self, query: &Query, of: Option<&ArchiveEntry>) -> bool {
+        // An edited record may have withdrawn objects of any type.
+        let contents = of.filter(|entry| !entry.is_edited).map(|entry| entry.summary.contents);
+        let may_have = |wanted: &String| match self {
+            CollectionKind::Alerts(_) => stix::may_contain_type(wanted, contents),
+            CollectionKind::Responses => stix::RESPONSE_TYPES.contains(&&**wanted),
+            CollectionKind::Sightings => stix::SIGHTING_TYPES.contains(&&**wanted),
+            CollectionKind::Roster => stix::CONTACT_TYPES.contains(&&**wanted),
+        };
+        query.types.as_ref().is_none_or(|types| types.iter().any(may_have))
+    }
+
     fn objects(&self, record: &ExportedRecord, publisher: &Publisher) -> Option<Vec<stix::Object>> {
         let alert = record.alert(publisher);
         match self {
@@ -151,11 +164,16 @@ pub(super) fn page(
     }
     let kind = if matches!(contents, CollectionKind::Roster) { RecordKind::Contact } else { RecordKind::Alert };
     let mut from = if query.is_single_object { WallMs(0) } else { query.after.0.max(query.added_after.to_ms()) };
-    while !page.has_more {
+    let may_match = contents.may_have_type(query, None) && (query.wants_stix_2_1 || query.is_single_object);
+    while may_match && !page.has_more {
         let is_requested =
             |entry: &ArchiveEntry| uuids.as_ref().is_none_or(|uuids| uuids.iter().any(|uuid| entry.may_contain(uuid)));
-        let predicate =
-            |entry: &ArchiveEntry| entry.added >= from && contents.may_contain(entry) && is_requested(entry);
+        let predicate = |entry: &ArchiveEntry| {
+            entry.added >= from
+                && contents.may_contain(entry)
+                && is_requested(entry)
+                && contents.may_have_type(query, Some(entry))
+        };
         let records = archive.select(&ArchiveQuery {
             kind,
             is_exercise,

@@ -73,6 +73,18 @@ impl Archive for Alerts {
         Publisher::default()
     }
 
+    fn now(&self) -> WallMs {
+        WallMs(0)
+    }
+
+    fn generation(&self) -> u64 {
+        self.0.last().map_or(0, |(added, _)| added.0)
+    }
+
+    fn quarantine_rules(&self) -> u64 {
+        0
+    }
+
     fn select(&self, query: &ArchiveQuery<'_>) -> Vec<ArchiveEntry> {
         let entry = |(added, view): &(WallMs, View)| ArchiveEntry {
             record: view.id(),

@@ -196,7 +196,7 @@ impl Memory {
         let mut rest = matching.into_iter().filter(|(created, _)| query.before.is_none_or(|before| *created < before));
         let items = take_page(&mut rest, query.limit, query.bytes_max, |(_, view)| view.json.len());
         let next = rest.next().and(items.last().map(|(created, _)| *created));
-        Page { items: items.into_iter().map(|(_, view)| view).collect(), next, total }
+        Page::new(items, next, total).map(|(_, view)| view)
     }
 }
 
@@ -314,6 +314,10 @@ impl AlertService for Node {
         Ok(Some(IndicatorPage { tlp: query.clearance, items, next, total, missing }))
     }
 
+    async fn look_up(&self, query: LookupQuery) -> Result<LookupResult, ServiceError> {
+        Ok(LookupResult { tlp: Tlp::Clear, items: Vec::new(), unrecognised: query.values, index_behind: true })
+    }
+
     async fn history(&self, id: RecordId, query: HistoryQuery) -> Result<Page<HistoryItem>, ServiceError> {
         let state = self.0.state();
         let events = state.events.iter().filter(|event| event.record == id);
@@ -338,7 +342,7 @@ impl AlertService for Node {
         let mut rest = all.into_iter().filter(|item| query.after.is_none_or(|after| item.position > after));
         let items = take_page(&mut rest, query.limit, query.bytes_max, |_| 200);
         let next = rest.next().and(items.last().map(|item| item.position));
-        Ok(Page { items, next, total })
+        Ok(Page::new(items, next, total))
     }
 
     async fn preview_alert(&self, _: &Caller, _: AlertDraft) -> Result<Preview, ServiceError> {

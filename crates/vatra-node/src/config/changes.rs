@@ -39,6 +39,7 @@ impl NodeConfig {
             ("limits.bundle_mib", limits.bundle_mib == newer_limits.bundle_mib),
             ("sealing", self.sealing == newer.sealing),
             ("sinks.allow", self.allowed_destinations == newer.allowed_destinations),
+            ("blocklists.allow", self.allowlist == newer.allowlist),
             ("log.level", self.log_level == newer.log_level),
         ];
         let changed = |needs_restart: bool| {
@@ -69,6 +70,7 @@ impl NodeConfig {
             peers: newer.peers,
             sealing: newer.sealing,
             allowed_destinations: newer.allowed_destinations,
+            allowlist: newer.allowlist,
             log_level: newer.log_level,
             warnings: newer.warnings,
         }

@@ -9,6 +9,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use toml::Spanned;
 use vatra_api::{Tls, TlsFiles};
+use vatra_formats::export::blocklist::Allowlist;
 use vatra_model::certificate::{CERTIFICATE_BYTES_MAX, SignedCertificate, check_name};
 use vatra_model::charter::Charter;
 use vatra_model::{MemberCode, NodeKey};
@@ -319,6 +320,16 @@ impl ConfigFile {
         let parse =
             |raw: &Spanned<String>| raw.get_ref().parse().map_err(|error| self.error("sinks.allow", raw, error));
         self.raw.sinks.allow.as_ref().map(|allow| allow.iter().map(parse).collect()).transpose()
+    }
+
+    /// Returns `allow` from the `[blocklists]` section.
+    pub(super) fn allowlist(&self) -> Result<Allowlist, ConfigError> {
+        let entries = &self.raw.blocklists.allow;
+        // Parse each entry on its own first, so that an error names its line.
+        for raw in entries {
+            Allowlist::parse([raw.get_ref().as_str()]).map_err(|error| self.error("blocklists.allow", raw, error))?;
+        }
+        Ok(Allowlist::parse(entries.iter().map(|raw| raw.get_ref().as_str())).unwrap_or_default())
     }
 
     /// Returns the log level from the `[log]` section.

@@ -48,6 +48,8 @@ pub(super) struct Raw {
     pub sealing: RawSealing,
     #[serde(default)]
     pub sinks: RawSinks,
+    #[serde(default)]
+    pub blocklists: RawBlocklists,
 }
 
 /// Identity of the node. The name, member and site must match the certificate. Changes require a restart.
@@ -266,6 +268,18 @@ pub(super) struct RawSinks {
     /// e-mail sink needs entries for its relay and for every recipient.
     #[cfg_attr(test, schemars(with = "Option<Vec<String>>"))]
     pub allow: Option<Vec<Spanned<String>>>,
+}
+
+/// [Blocklist feeds](../integrations/blocklists.md).
+#[derive(Debug, Default, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields)]
+pub(super) struct RawBlocklists {
+    /// Addresses, networks, domains with their subdomains, URLs and hashes that this node's blocklists never cover, such
+    /// as `["198.51.100.0/24", "gov.example"]`.
+    #[serde(default)]
+    #[cfg_attr(test, schemars(with = "Vec<String>"))]
+    pub allow: Vec<Spanned<String>>,
 }
 
 /// Encryption of restricted records.

@@ -92,6 +92,8 @@ pub(crate) struct Facts {
     pub contacts: Vec<RosterContact>,
     /// Active records in which this member is close to a section limit. Empty for a stopped node.
     pub records_near_limit: Vec<RecordId>,
+    /// The reason why the search index is incomplete and is not catching up.
+    pub search_problem: Option<String>,
 }
 
 impl Facts {

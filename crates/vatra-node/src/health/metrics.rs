@@ -47,6 +47,7 @@ pub struct Metrics {
     pub(crate) commit_seconds: Histogram,
     pub(crate) queued: Gauge,
     pub(crate) rejected_logs: Gauge,
+    pub(crate) search_backlog: Gauge,
     quota_used: Family<Member, Gauge>,
     quota_node_used: Family<Member, Gauge>,
     quota: Gauge,
@@ -133,6 +134,7 @@ impl Metrics {
                 "vatra_logs_rejected",
                 "Number of peer logs that this node does not accept",
             ),
+            search_backlog: register_metric(registry, "vatra_search_backlog", "Changes that the search index lacks"),
             quota_used: register_metric(registry, "vatra_quota_used_bytes", "Bytes that a member uses of its quota"),
             quota_node_used: register_metric(
                 registry,

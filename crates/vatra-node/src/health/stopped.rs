@@ -136,6 +136,7 @@ fn collect_facts(config: NodeConfig, stored: Option<StoppedStore>, exists: bool)
         hlc_time: stored.hlc_time,
         contacts: Vec::new(),
         records_near_limit: Vec::new(),
+        search_problem: None,
         paths: NodePaths {
             store: config.store.path.clone(),
             is_lab: config.key.purpose() == crate::config::keys::Purpose::Lab,

@@ -102,6 +102,7 @@ fn healthy() -> Facts {
         hlc_time: ago(5),
         contacts: Vec::new(),
         records_near_limit: Vec::new(),
+        search_problem: None,
         site_state_lost_at: None,
         defers_serials: false,
         limits: Vec::new(),

@@ -57,6 +57,7 @@ pub(super) fn api_config(config: &NodeConfig) -> ApiConfig {
         tokens: tokens.collect(),
         origins: config.api.origins.clone(),
         inbox: config.store.path.with_extension("inbox"),
+        allowlist: config.allowlist.clone(),
         bundle_bytes_max: config.limits.bundle_bytes(),
         ..ApiConfig::default()
     }

@@ -60,7 +60,7 @@ pub(crate) fn start(format: LogFormat, level: LogLevel) -> anyhow::Result<LogCon
     Ok(LogControl((!has_env_filter).then_some(control)))
 }
 
-/// Returns the filter for `level`. The QUIC and Raft libraries are restricted further, because most of their output is
+/// Returns the filter for `level`. The QUIC, Raft and search libraries are restricted further, because most of their output is
 /// irrelevant to operators.
 fn filter(level: LogLevel) -> Targets {
     let level = match level {
@@ -72,5 +72,10 @@ fn filter(level: LogLevel) -> Targets {
     };
     // openraft logs an error for every heartbeat to an unreachable node.
     let raft = if level > LevelFilter::INFO { LevelFilter::INFO } else { LevelFilter::OFF };
-    Targets::new().with_default(level).with_target("openraft", raft).with_target("quinn", level.min(LevelFilter::WARN))
+    // The indexer reports the failures of tantivy itself.
+    Targets::new()
+        .with_default(level)
+        .with_target("openraft", raft)
+        .with_target("tantivy", raft)
+        .with_target("quinn", level.min(LevelFilter::WARN))
 }

@@ -15,6 +15,7 @@ use crate::runtime::egress::Egress;
 use crate::runtime::ingest::Ingest;
 use crate::runtime::lifecycle;
 use crate::runtime::rate_limit::OriginRate;
+use crate::runtime::search_index::Indexer;
 use crate::site::{erase_claims, forward_claim_changes};
 
 /// A task that runs for the lifetime of the node.
@@ -103,9 +104,13 @@ pub(super) fn start_threads(
     let (scrub, stored) = (shared.scrub.clone(), reader.clone());
     threads.push(spawn(guard("vatra-scrub", false), move || scrub.run(&stored))?);
     if reader.engine() == vatra_store::EngineKind::Redb {
-        let (scrub, stored, dir) = (shared.scrub.clone(), reader.clone(), config.store.path.clone());
-        threads.push(spawn(guard("vatra-compact", false), move || scrub.run_compaction(&stored, &dir))?);
+        let (shared, stored, dir) = (shared.clone(), reader.clone(), config.store.path.clone());
+        let compact = move || shared.scrub.run_compaction(&stored, &dir, &shared.search);
+        threads.push(spawn(guard("vatra-compact", false), compact)?);
     }
+    let is_on_disk = config.store.engine != crate::config::EngineKind::Memory;
+    let indexer = Indexer::new(shared.clone(), is_on_disk.then(|| config.store.index_path()));
+    threads.push(spawn(guard("vatra-index", false), move || indexer.run())?);
     for _ in 0..SERVE_THREADS {
         let (server, serve_queue, reader) = (egress(), serve_queue.clone(), reader.clone());
         threads.push(spawn(guard("vatra-answer", false), move || server.run(&serve_queue, &reader))?);

@@ -5,6 +5,7 @@ mod outputs;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::RwLock;
@@ -35,6 +36,7 @@ use crate::runtime::links::Links;
 use crate::runtime::mailbox::{Mailbox, Urgency, Weight};
 use crate::runtime::peer_policy::PeerPolicy;
 use crate::runtime::scrub::Scrub;
+use crate::runtime::search_index::SearchIndex;
 use crate::runtime::serve_queue::ServeQueue;
 use crate::runtime::served::ServedFile;
 use crate::service::recent::RecentEvents;
@@ -84,6 +86,11 @@ pub(crate) struct DriverHandle {
     pub(crate) charter_changed: Notify,
     pub(crate) views: Arc<Views>,
     pub(crate) listing: Arc<RwLock<Listing>>,
+    /// Incremented after every change to the listing.
+    pub(crate) listing_changes: AtomicU64,
+    /// Incremented after every change to the quarantine rules.
+    pub(crate) quarantine_changes: AtomicU64,
+    pub(crate) search: SearchIndex,
     pub(crate) served: ServedFile,
     pub(crate) recent: Arc<RecentEvents>,
     pub(crate) metrics: Arc<Metrics>,
@@ -149,6 +156,8 @@ impl DriverHandle {
             hiding.filter_map(|event| Some((event.record, event.position, listing.get(event.record)?.summary))),
         );
         summaries.sort_by_key(|(_, position, _)| *position);
+        let has_removals = update.stale_to.is_some() || !update.hidden.is_empty() || !update.pruned.is_empty();
+        let has_changes = has_removals || !summaries.is_empty();
         let first = summaries.first().map(|(_, position, _)| *position);
         for (record, position, summary) in summaries {
             listing.upsert(record, position, at, summary);
@@ -158,7 +167,11 @@ impl DriverHandle {
         }
         update.hidden.iter().for_each(|record| listing.hide(record));
         update.pruned.iter().for_each(|record| listing.remove(record));
+        self.listing_changes.fetch_add(has_changes.into(), Ordering::Release);
         drop(listing);
+        if has_removals {
+            self.search.note_removal();
+        }
         let last = update.events.last().map(|event| event.position);
         self.recent.add(update.events);
         self.state.send_replace(update.state);
@@ -258,6 +271,7 @@ impl Driver {
         self.shared.mailbox.close();
         self.shared.serve_queue.close();
         self.shared.scrub.close();
+        self.shared.search.close();
     }
 
     fn deadline(&self) -> Instant {
@@ -345,6 +359,8 @@ impl Driver {
             let mut listing = Listing::load_with(&self.shared.views, bounds)?;
             self.shared.withhold_quarantined(&mut listing, Position(0));
             *self.shared.listing.write() = listing;
+            self.shared.listing_changes.fetch_add(1, Ordering::Release);
+            self.shared.search.note_reload();
         }
         Ok(())
     }
@@ -357,6 +373,8 @@ impl Driver {
         if self.core.set_quarantined(self.shared.site.read(|state| state.quarantined())) {
             let mut listing = self.shared.listing.write();
             self.shared.withhold_quarantined(&mut listing, Position(0));
+            self.shared.quarantine_changes.fetch_add(1, Ordering::Release);
+            self.shared.listing_changes.fetch_add(1, Ordering::Release);
         }
     }
 

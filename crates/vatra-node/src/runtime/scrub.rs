@@ -13,6 +13,8 @@ use parking_lot::{Condvar, Mutex};
 use vatra_projection::rows::garbage;
 use vatra_store::{PageLimits, Reader, Space};
 
+use crate::runtime::search_index::SearchIndex;
+
 /// Limits for one batch of the scrub.
 const BATCH: PageLimits = PageLimits { rows_max: 2048, bytes_max: 2 << 20 };
 /// Pause after each batch, as a multiple of the batch's duration. This limits the scrub to one fifth of a CPU.
@@ -49,7 +51,7 @@ impl Scrub {
 
     /// Compacts the store in `dir` after an erasure, or once a fifth of it has been pruned. Runs until `close` is
     /// called.
-    pub(crate) fn run_compaction(&self, reader: &Reader, dir: &Path) {
+    pub(crate) fn run_compaction(&self, reader: &Reader, dir: &Path, search: &SearchIndex) {
         let (mut pause, mut before) = (COMPACT_CHECK_INTERVAL, 0);
         while !self.sleep(pause) {
             let dropped = garbage(reader).unwrap_or(0);
@@ -58,6 +60,10 @@ impl Scrub {
                 dropped > 0 && dropped == before && reader.counts().is_ok_and(|counts| dropped > counts.changes / 4);
             (pause, before) = (COMPACT_CHECK_INTERVAL, dropped);
             if !is_due {
+                continue;
+            }
+            // Purge the search index first, because compaction resets the count that records the need for both.
+            if !search.purge() {
                 continue;
             }
             let (started, bytes) = (Instant::now(), reader.disk_bytes());

@@ -1,6 +1,7 @@
 //! Record selection and revision history for the TAXII server and the feeds.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
 
 use anyhow::Context;
 use parking_lot::RwLockReadGuard;
@@ -32,6 +33,19 @@ impl Archive for Inner {
         let members =
             trust.charter().current().members.iter().map(|member| (member.code, member.name.clone())).collect();
         Publisher { sender: format!("{}.{:.8}.vatra", self.name, self.store_id), members }
+    }
+
+    fn now(&self) -> WallMs {
+        wall()
+    }
+
+    fn generation(&self) -> u64 {
+        drop(self.current_listing());
+        self.shared.listing_changes.load(Ordering::Acquire)
+    }
+
+    fn quarantine_rules(&self) -> u64 {
+        self.shared.quarantine_changes.load(Ordering::Acquire)
     }
 
     fn select(&self, selection: &ArchiveQuery<'_>) -> Vec<ArchiveEntry> {
@@ -94,6 +108,7 @@ impl Inner {
         let lock = &self.shared.listing;
         if lock.read().is_ahead_of(wall()) {
             lock.write().observe_clock(wall());
+            self.shared.listing_changes.fetch_add(1, Ordering::Release);
         }
         lock.read()
     }
@@ -107,14 +122,12 @@ fn read(
     clearance: Tlp,
 ) -> anyhow::Result<Option<ExportedRecord>> {
     let snapshot = views.reader.snapshot()?;
-    let mut view = views.view(&snapshot, listed.record)?;
+    let view = views.whole_view(&snapshot, listed.record)?;
     let mut positions = all_positions(&snapshot, listed.record)?;
     if positions.len() > 1 {
         positions.extend(positions_of_parts(views, &snapshot, listed.record, positions[0])?);
     }
-    if let Some(View::Alert(alert)) = &mut view {
-        let parts = views.part_views(&snapshot, alert)?;
-        alert.inline_parts(parts);
+    if let Some(View::Alert(alert)) = &view {
         for part in alert.all_parts() {
             positions.extend(all_positions(&snapshot, part.id)?);
         }

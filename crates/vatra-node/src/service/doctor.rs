@@ -167,6 +167,7 @@ impl NodeService {
                 },
             },
             records_near_limit: Vec::new(),
+            search_problem: shared.search.problem(),
             subscriptions: self.subscriptions(),
             sealing: SealingFacts::of(&config.sealing, replica.member, trust.charter()),
         }

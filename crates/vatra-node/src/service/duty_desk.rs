@@ -1,23 +1,22 @@
 //! Federation-wide views for the duty desk: alert delivery by member, mesh topology, and the duty report.
 
-use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use vatra_api::{Caller, DeskService, ListQuery, Page, ViewJson};
 use vatra_api_types::limits::DUTY_ALERTS_MAX;
 use vatra_api_types::{
-    AlertProgress, AudienceStatus, CharterStatus, Claim, DutyAlert, DutyReport, Identity, MemberInfo, MemberProgress,
+    AlertProgress, AudienceStatus, CharterStatus, DutyAlert, DutyReport, Identity, MemberInfo, MemberProgress,
     MeshLink, MeshNode, MeshStatus, OnCall, Reachability, ServiceError,
 };
 use vatra_model::charter::CharterMember;
 use vatra_model::schema::contact_elements::Phone;
-use vatra_model::schema::enums::{AlertStatus, ContactRole, PhoneUsage, Tlp};
-use vatra_model::view::{AlertView, ContactView, View, with_field};
-use vatra_model::{Audience, LogId, MemberCode, NodeKey, RecordKind, WallMs};
+use vatra_model::schema::enums::{AlertStatus, ContactRole, PhoneUsage, Severity, Tlp};
+use vatra_model::view::{ContactView, with_field};
+use vatra_model::{LogId, MemberCode, NodeKey, Position, RecordKind, WallMs};
 use vatra_projection::listing::ListRow;
 use vatra_projection::origins::Origins;
-use vatra_projection::views::{ResponseStatus, SourceEntry, received_at, response_statuses};
+use vatra_projection::views::{ListItem, SourceEntry};
 use vatra_replica::{Cost, Replica, Trust};
 
 use super::lists::{self, PageItem};
@@ -52,6 +51,10 @@ impl KnownFrontiers {
 struct MemberFrontiers {
     members: Vec<(MemberCode, Vec<BTreeMap<LogId, u64>>)>,
     own: MemberCode,
+    /// Whether every other member has a node with all the entries that this node has.
+    are_complete: bool,
+    /// A position up to which `are_complete` applies.
+    as_of: Position,
     trust: Arc<Trust>,
     origins: Arc<Origins>,
 }
@@ -106,14 +109,23 @@ impl NodeService {
     }
 
     async fn member_frontiers(&self) -> Result<MemberFrontiers, ServiceError> {
+        let as_of = *self.inner.shared.durable.borrow();
         let mut frontiers = self.known_frontiers().await?;
         let trust = self.trust();
         let members = trust.charter().current().members.iter().map(|member| {
             let nodes = trust.nodes().filter(|node| node.member == member.code);
             (member.code, nodes.filter_map(|node| frontiers.heights.remove(&node.key)).collect())
         });
+        let members: Vec<(MemberCode, Vec<BTreeMap<LogId, u64>>)> = members.collect();
+        let has_all = |node: &BTreeMap<LogId, u64>| {
+            frontiers.own.iter().all(|(log, height)| node.get(log).copied().unwrap_or(0) >= *height)
+        };
         Ok(MemberFrontiers {
-            members: members.collect(),
+            are_complete: members
+                .iter()
+                .all(|(member, nodes)| *member == self.inner.member || nodes.iter().any(has_all)),
+            as_of,
+            members,
             own: self.inner.member,
             trust: trust.clone(),
             origins: self.inner.shared.views.origins.clone(),
@@ -124,13 +136,10 @@ impl NodeService {
     pub(super) async fn board_page(&self, query: ListQuery) -> Result<Page<ViewJson>, ServiceError> {
         let frontiers = self.member_frontiers().await?;
         self.read(move |inner| {
-            let Page { items, next, total } = lists::items(inner, RecordKind::Alert, &query)?;
-            let items = items.into_iter().map(|PageItem { mut view, list_item: details }| {
-                let marks = frontiers.marks(details.audience.as_ref(), &details.responses, &details.sources);
-                view.json = with_field(view.json.to_vec(), "members", &marks).into();
+            Ok(lists::items(inner, RecordKind::Alert, &query)?.map(|PageItem { mut view, list_item }| {
+                view.json = with_field(view.json.to_vec(), "members", &frontiers.marks(&list_item)).into();
                 view
-            });
-            Ok(Page { items: items.collect(), next, total })
+            }))
         })
         .await
     }
@@ -195,14 +204,51 @@ impl NodeService {
                 changed_since_answer: Vec::new(),
                 on_call: Vec::new(),
             };
+            let rows = active_alerts(inner, clearance);
             let snapshot = inner.shared.views.reader.snapshot()?;
-            for row in active_alerts(inner, clearance).into_iter().take(DUTY_VIEWS_MAX) {
-                let Some(View::Alert(alert)) = inner.shared.views.user_view(&snapshot, row.record)? else { continue };
-                let entries = inner.shared.views.source_entries(&snapshot, row.record)?;
-                let claim = inner.claim_of(row.record);
-                let received = received_at(&snapshot, row.record)?;
-                let received = received.map(|at| inner.current_listing().corrections().local_time(row.created, at));
-                add_alert(&mut duty, &frontiers, (received, claim), &alert, &entries);
+            let corrections = inner.current_listing().corrections().clone();
+            for row in rows {
+                let may_be_missing = !frontiers.are_complete || row.summary.is_sealed || row.latest > frontiers.as_of;
+                // Read an alert only if its list row shows that it may belong to a list that is not full.
+                let candidates = [
+                    (row.latest_at >= since, &duty.new),
+                    (may_be_missing, &duty.not_reached),
+                    (row.summary.owner != frontiers.own, &duty.unanswered),
+                    (row.latest != row.created, &duty.changed_since_answer),
+                ];
+                if !candidates.iter().any(|(may_belong, list)| *may_belong && list.len() < DUTY_ALERTS_MAX) {
+                    continue;
+                }
+                let Some(item) = inner.shared.views.list_item(&snapshot, row.record, row.latest)? else { continue };
+                let received_at = item.received_at.map_or(row.latest_at, |at| corrections.local_time(row.created, at));
+                let summary = item.summary;
+                let own = item.responses.get(&frontiers.own);
+                let is_acknowledged = own.is_some_and(|response| response.is_acknowledged);
+                let marks = may_be_missing.then(|| frontiers.marks(&item)).into_iter().flatten();
+                let missing = marks.filter(|(_, it)| it.mark == AlertProgress::Missing).map(|(member, _)| member);
+                let missing = Vec::from_iter(missing);
+                let lists = [
+                    (received_at >= since, &mut duty.new),
+                    (!missing.is_empty(), &mut duty.not_reached),
+                    (summary.owner != frontiers.own && !is_acknowledged, &mut duty.unanswered),
+                    (is_acknowledged && own.is_some_and(|it| it.is_outdated), &mut duty.changed_since_answer),
+                ];
+                for (belongs, list) in lists {
+                    if belongs && list.len() < DUTY_ALERTS_MAX && summary.tlp <= clearance {
+                        duty.tlp = duty.tlp.max(summary.tlp);
+                        list.push(DutyAlert {
+                            id: row.record,
+                            code: row.record.short(),
+                            owner: summary.owner,
+                            severity: summary.severity,
+                            tlp: summary.tlp,
+                            title: item.title.clone(),
+                            received_at,
+                            missing: missing.clone(),
+                            claim: inner.claim_of(row.record),
+                        });
+                    }
+                }
             }
             duty.on_call = on_call(inner, &frontiers, &unreachable, clearance, at)?;
             duty.tlp = duty.on_call.iter().filter_map(|call| call.tlp).fold(duty.tlp, Tlp::max);
@@ -213,14 +259,9 @@ impl NodeService {
 }
 
 impl MemberFrontiers {
-    /// Returns an alert's delivery state for each member of its audience. `entries` are the entries that contain the
-    /// alert's changes.
-    fn marks(
-        &self,
-        audience: Option<&Audience>,
-        responses: &BTreeMap<MemberCode, ResponseStatus>,
-        entries: &[SourceEntry],
-    ) -> BTreeMap<MemberCode, MemberProgress> {
+    /// Returns an alert's delivery state for each member of its audience.
+    fn marks(&self, alert: &ListItem) -> BTreeMap<MemberCode, MemberProgress> {
+        let ListItem { audience, responses, sources: entries, .. } = alert;
         let keys = entries.iter().filter_map(|entry| entry.key);
         let without_key = self.origins.members_without_key(keys, self.trust.charter());
         let mark = |(member, nodes): &(MemberCode, Vec<BTreeMap<LogId, u64>>)| {
@@ -251,13 +292,13 @@ impl MemberFrontiers {
         };
         self.members
             .iter()
-            .filter(|(member, _)| audience.is_none_or(|audience| audience.contains(*member)))
+            .filter(|(member, _)| audience.as_ref().is_none_or(|audience| audience.contains(*member)))
             .map(mark)
             .collect()
     }
 }
 
-/// Returns the active alerts within `clearance`, ordered by severity and then by recency.
+/// Returns up to [`DUTY_VIEWS_MAX`] active alerts within `clearance`, ordered by severity and then by recency.
 fn active_alerts(inner: &Inner, clearance: Tlp) -> Vec<ListRow> {
     let listing = inner.shared.listing.read();
     let is_active = |row: &&ListRow| {
@@ -267,49 +308,12 @@ fn active_alerts(inner: &Inner, clearance: Tlp) -> Vec<ListRow> {
             && !summary.is_exercise
             && summary.tlp <= clearance
     };
-    let mut rows: Vec<ListRow> = listing.newest_first(None).filter(is_active).copied().collect();
-    rows.sort_by_key(|row| Reverse(row.summary.severity));
-    rows
-}
-
-/// Adds an alert to each list of the report that applies to it.
-fn add_alert(
-    duty: &mut DutyReport,
-    frontiers: &MemberFrontiers,
-    (received_at, claim): (Option<WallMs>, Option<Claim>),
-    alert: &AlertView,
-    entries: &[SourceEntry],
-) {
-    let received_at = received_at.unwrap_or(alert.issued_at);
-    let marks = frontiers.marks(alert.audience.as_ref(), &response_statuses(&alert.responses), entries);
-    let missing =
-        marks.iter().filter(|(_, mark)| mark.mark == AlertProgress::Missing).map(|(member, _)| *member).collect();
-    let item = DutyAlert {
-        id: alert.id,
-        code: alert.code.clone(),
-        owner: alert.owner,
-        severity: alert.severity,
-        tlp: alert.tlp,
-        title: alert.title.clone(),
-        received_at,
-        missing,
-        claim,
-    };
-    let own = alert.responses.get(&frontiers.own);
-    let is_acknowledged = own.is_some_and(|response| response.acknowledged.is_some());
-    let is_outdated = own.is_some_and(|response| response.outdated);
-    let lists = [
-        (received_at >= duty.since, &mut duty.new),
-        (!item.missing.is_empty(), &mut duty.not_reached),
-        (alert.owner != frontiers.own && !is_acknowledged, &mut duty.unanswered),
-        (is_acknowledged && is_outdated, &mut duty.changed_since_answer),
-    ];
-    for (belongs, list) in lists {
-        if belongs && list.len() < DUTY_ALERTS_MAX {
-            list.push(item.clone());
-            duty.tlp = duty.tlp.max(item.tlp);
-        }
+    let mut by_severity = vec![Vec::new(); Severity::ALL.len()];
+    for row in listing.newest_first(None).filter(is_active) {
+        let rows = &mut by_severity[row.summary.severity as usize];
+        rows.extend((rows.len() < DUTY_VIEWS_MAX).then_some(row));
     }
+    by_severity.into_iter().rev().flatten().take(DUTY_VIEWS_MAX).copied().collect()
 }
 
 /// Returns, for every other member, the contact to call and the person who is on shift.

@@ -21,6 +21,7 @@ use vatra_stream::EventType;
 
 use self::grouping::SeenItems;
 use super::Inner;
+use super::search::find;
 use crate::runtime::clock::wall;
 
 /// Maximum number of views that one request reads when its filter cannot be evaluated from summaries. This bounds the
@@ -39,28 +40,38 @@ pub(super) struct PageItem {
 
 /// Returns a page of records, most recently received first, with the total number of matches.
 pub(super) fn records(inner: &Inner, kind: RecordKind, query: &ListQuery) -> anyhow::Result<Page<ViewJson>> {
-    let Page { items, next, total } = items(inner, kind, query)?;
-    Ok(Page { items: items.into_iter().map(|item| item.view).collect(), next, total })
+    Ok(items(inner, kind, query)?.map(|item| item.view))
 }
 
 /// Like [`records`], but also returns each record's list item.
 pub(super) fn items(inner: &Inner, kind: RecordKind, query: &ListQuery) -> anyhow::Result<Page<PageItem>> {
-    let shared = &inner.shared;
-    if query.filter.needs_view() {
-        search(&shared.listing, &shared.views, kind, query, VIEWS_READ_MAX)
+    let (shared, mut query) = (&inner.shared, query.clone());
+    let found = if kind == RecordKind::Alert || query.indicator.is_some() { find(inner, &mut query)? } else { None };
+    let rows = &Rows { listing: &shared.listing, only: found.as_ref().map(|found| &found.created[..]) };
+    let page = if query.filter.needs_view() {
+        search(rows, &shared.views, kind, &query, VIEWS_READ_MAX)
     } else {
-        page(&shared.listing, &shared.views, kind, query)
+        page(rows, &shared.views, kind, &query)
+    };
+    Ok(Page { is_index_behind: found.is_some_and(|found| found.is_index_behind), ..page? })
+}
+
+/// The rows from which a list is drawn.
+struct Rows<'a> {
+    listing: &'a RwLock<Listing>,
+    /// The positions at which the only candidates were created, newest first.
+    only: Option<&'a [Position]>,
+}
+
+impl Rows<'_> {
+    fn includes(&self, row: &ListRow) -> bool {
+        self.only.is_none_or(|only| only.binary_search_by(|created| row.created.cmp(created)).is_ok())
     }
 }
 
-fn page(
-    listing: &RwLock<Listing>,
-    views: &Views,
-    kind: RecordKind,
-    query: &ListQuery,
-) -> anyhow::Result<Page<PageItem>> {
+fn page(listing: &Rows<'_>, views: &Views, kind: RecordKind, query: &ListQuery) -> anyhow::Result<Page<PageItem>> {
     let before = query.before.unwrap_or(Position(u64::MAX));
-    let mut page = Page { items: Vec::new(), next: None, total: 0 };
+    let mut page = Page::new(Vec::new(), None, 0);
     let mut wanted: Vec<ListRow> = Vec::with_capacity(query.limit + 1);
     let mut seen = SeenItems::of(query);
     for_each_match(listing, kind, query, |row| {
@@ -95,7 +106,7 @@ fn page(
 /// If there are more than `views_max` candidates, only that many are read, starting at the cursor. The total then
 /// counts only their matches, and the next page continues after them.
 fn search(
-    listing: &RwLock<Listing>,
+    listing: &Rows<'_>,
     views: &Views,
     kind: RecordKind,
     query: &ListQuery,
@@ -119,7 +130,7 @@ fn search(
     let rows = if all.len() <= views_max && query.wants_total { all } else { older };
     let end = rows.last().map(|row| row.created);
     let snapshot = views.reader.snapshot()?;
-    let mut page = Page { items: Vec::new(), next: None, total: 0 };
+    let mut page = Page::new(Vec::new(), None, 0);
     let (mut bytes, mut last) = (0, None);
     let mut seen = SeenItems::of(query);
     let mut matches = Vec::new();
@@ -152,23 +163,30 @@ fn search(
 
 /// Calls `visit` for each row whose summary matches the query, newest first, until `visit` returns `false`. If the
 /// query does not need a total, the scan starts at the cursor.
-fn for_each_match(
-    listing: &RwLock<Listing>,
-    kind: RecordKind,
-    query: &ListQuery,
-    mut visit: impl FnMut(&ListRow) -> bool,
-) {
+fn for_each_match(rows: &Rows<'_>, kind: RecordKind, query: &ListQuery, mut visit: impl FnMut(&ListRow) -> bool) {
     let mut before = query.before.filter(|_| !query.wants_total);
+    let mut proceed = |row: &ListRow| {
+        let is_match = row.summary.record_kind == kind
+            && row.summary.tlp <= query.clearance
+            && query.since.is_none_or(|since| since.includes(row.latest, row.latest_at))
+            && query.matches_summary(row.record, &row.summary);
+        !is_match || visit(row)
+    };
+    if let Some(only) = rows.only {
+        let start = only.partition_point(|created| before.is_some_and(|before| *created >= before));
+        only[start..].chunks(ROWS_PER_LOCK).all(|chunk| {
+            let listing = rows.listing.read();
+            let rows = chunk.iter().filter_map(|created| listing.created_at(*created));
+            rows.filter(|row| row.withheld_by.is_none()).all(&mut proceed)
+        });
+        return;
+    }
     loop {
-        let listing = listing.read();
+        let listing = rows.listing.read();
         let mut last = None;
         for row in listing.newest_first(before).take(ROWS_PER_LOCK) {
             last = Some(row.created);
-            let is_match = row.summary.record_kind == kind
-                && row.summary.tlp <= query.clearance
-                && query.since.is_none_or(|since| since.includes(row.latest, row.latest_at))
-                && query.matches_summary(row.record, &row.summary);
-            if is_match && !visit(row) {
+            if !proceed(row) {
                 return;
             }
         }
@@ -327,7 +345,7 @@ pub(crate) fn history_page(
             ops: ops.iter().map(HistoryOp::from).collect(),
         });
     }
-    Ok(Some(Page { items, next, total }))
+    Ok(Some(Page::new(items, next, total)))
 }
 
 /// Returns the emitted and unretracted changes of a record and its parts, and their number.

@@ -67,13 +67,14 @@ pub(crate) fn join_pages<T>(
     items_max: usize,
     mut fetch: impl FnMut(Option<CursorText>, usize) -> Result<PageResponse<T>, Error>,
 ) -> Result<PageResponse<T>, Error> {
-    let mut items = Vec::new();
+    let (mut items, mut index_behind) = (Vec::new(), false);
     loop {
         let page = fetch(cursor.clone(), items_max - items.len())?;
         items.extend(page.items);
+        index_behind |= page.index_behind;
         // Stop if the cursor does not advance, which would otherwise loop forever.
         if page.next.is_none() || page.next == cursor || items.len() >= items_max {
-            return Ok(PageResponse { items, ..page });
+            return Ok(PageResponse { items, index_behind, ..page });
         }
         cursor = page.next;
     }
@@ -98,7 +99,7 @@ mod tests {
         let join = |items_max| {
             let next = Some(CursorText("ab.1".to_owned()));
             join_pages(None, items_max, |_, wanted| {
-                Ok(PageResponse { items: vec![wanted], next: next.clone(), total: 9 })
+                Ok(PageResponse { items: vec![wanted], next: next.clone(), total: 9, index_behind: false })
             })
         };
         assert_eq!(join(1).unwrap().items, [1]);

@@ -4,7 +4,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use parking_lot::RwLock;
 use serde_json::{Value, json};
 use vatra_api::ListQuery;
 use vatra_model::RecordKind;
@@ -15,7 +14,7 @@ use vatra_projection::listing::{ListRow, Listing};
 use vatra_projection::views::Views;
 use vatra_store::Snapshot;
 
-use super::{PageItem, load_item};
+use super::{PageItem, Rows, load_item};
 
 /// Maximum number of other alerts that a grouped row lists.
 const OTHERS_MAX: usize = 64;
@@ -42,7 +41,7 @@ impl SeenItems {
 /// Groups the rows of a page if the query requests it. Each item is represented by its most severe active alert, and
 /// the others are listed under `same_item`.
 pub(super) fn group_items(
-    listing: &RwLock<Listing>,
+    rows: &Rows<'_>,
     views: &Views,
     snapshot: &Snapshot,
     query: &ListQuery,
@@ -51,12 +50,12 @@ pub(super) fn group_items(
     let mut groups = BTreeMap::new();
     if query.is_grouped {
         groups.extend(items.iter().filter_map(|item| Some((item.view.summary.item?, Vec::new()))));
-        collect_groups(&listing.read(), query, &mut groups);
+        collect_groups(&rows.listing.read(), query, &mut groups);
     }
     let to_row = |items: PageItem| {
         let group = items.view.summary.item.and_then(|item| groups.get(&item)).filter(|group| group.len() > 1);
         match group {
-            Some(group) => group_row(views, snapshot, query, group, items),
+            Some(group) => group_row(rows, views, snapshot, query, group, items),
             None => Ok(items),
         }
     };
@@ -75,6 +74,7 @@ fn collect_groups(listing: &Listing, query: &ListQuery, groups: &mut BTreeMap<It
 }
 
 fn group_row(
+    rows: &Rows<'_>,
     views: &Views,
     snapshot: &Snapshot,
     query: &ListQuery,
@@ -82,7 +82,8 @@ fn group_row(
     mut item: PageItem,
 ) -> anyhow::Result<PageItem> {
     // On a tie, choose the oldest alert, so that the row stays stable as other alerts join the group.
-    let matching = group.iter().rev().filter(|row| query.matches_summary(row.record, &row.summary));
+    let matching =
+        group.iter().rev().filter(|row| rows.includes(row) && query.matches_summary(row.record, &row.summary));
     let is_active = |row: &ListRow| row.summary.status == AlertStatus::Active && !row.summary.is_expired;
     let representative = matching.max_by_key(|row| (is_active(row), row.summary.severity));
     if let Some(representative) = representative.filter(|representative| representative.record != item.list_item.record)

@@ -16,11 +16,15 @@ fn store_with_alerts(count: u32) -> (ProjectorFixture, RwLock<Listing>) {
     (fixture, listing)
 }
 
+fn all(listing: &RwLock<Listing>) -> Rows<'_> {
+    Rows { listing, only: None }
+}
+
 fn query(text: Option<&str>, limit: usize) -> ListQuery {
     let filter = Filter::parse(text.map(|text| ("text", text))).expect("filter is valid");
     let (is_grouped, bytes_max, wants_total) = (false, usize::MAX, true);
     let (clearance, id, since, before) = (Tlp::Green, None, None, None);
-    ListQuery { filter, id, clearance, since, before, limit, is_grouped, bytes_max, wants_total }
+    ListQuery { filter, id, indicator: None, clearance, since, before, limit, is_grouped, bytes_max, wants_total }
 }
 
 /// Reads all pages and returns the size of each page and the total that each reported.
@@ -42,7 +46,7 @@ fn read_all_pages(mut query: ListQuery, read: impl Fn(&ListQuery) -> Page<PageIt
 fn pages_contain_each_record_once_and_report_total() {
     let (fixture, listing) = store_with_alerts(10);
     let views = &fixture.projector.views;
-    let read = |query: &ListQuery| page(&listing, views, RecordKind::Alert, query).expect("readable");
+    let read = |query: &ListQuery| page(&all(&listing), views, RecordKind::Alert, query).expect("readable");
     assert_eq!(read_all_pages(query(None, 4), read), (vec![4, 4, 2], vec![10; 3]));
     assert_eq!(read_all_pages(query(None, 5), read), (vec![5, 5], vec![10; 2]));
     let one = read(&query(None, 1)).items[0].view.json.len();
@@ -57,12 +61,22 @@ fn pages_contain_each_record_once_and_report_total() {
 }
 
 #[test]
+fn index_matches_are_paged_like_other_lists() {
+    let (fixture, listing) = store_with_alerts(10);
+    let only = Vec::from_iter(listing.read().newest_first(None).step_by(2).map(|row| row.created));
+    let rows = Rows { listing: &listing, only: Some(&only) };
+    let read = |query: &ListQuery| page(&rows, &fixture.projector.views, RecordKind::Alert, query).expect("readable");
+    assert_eq!(read_all_pages(query(None, 2), read), (vec![2, 2, 1], vec![5; 3]));
+    assert_eq!(read_all_pages(ListQuery { wants_total: false, ..query(None, 2) }, read).0, [2, 2, 1]);
+}
+
+#[test]
 fn truncated_search_continues_on_next_page() {
     let (fixture, listing) = store_with_alerts(10);
     let views = &fixture.projector.views;
     let read = |max: usize| {
         let listing = &listing;
-        move |query: &ListQuery| search(listing, views, RecordKind::Alert, query, max).expect("readable")
+        move |query: &ListQuery| search(&all(listing), views, RecordKind::Alert, query, max).expect("readable")
     };
     assert_eq!(
         read_all_pages(query(Some("t"), 4), read(10)),
@@ -77,7 +91,7 @@ fn truncated_search_continues_on_next_page() {
 fn cached_list_item_is_refreshed_after_change() {
     let (mut fixture, listing) = store_with_alerts(2);
     let read = |fixture: &ProjectorFixture, listing: &RwLock<Listing>| {
-        let page = page(listing, &fixture.projector.views, RecordKind::Alert, &query(None, 9)).expect("readable");
+        let page = page(&all(listing), &fixture.projector.views, RecordKind::Alert, &query(None, 9)).expect("readable");
         let text = |item: PageItem| (item.list_item.record, String::from_utf8(item.view.json.to_vec()).expect("JSON"));
         page.items.into_iter().map(text).collect::<Vec<_>>()
     };
@@ -97,7 +111,7 @@ fn since_filters_by_position_or_time() {
     let (fixture, listing) = store_with_alerts(5);
     let total_since = |since: Since| {
         let query = ListQuery { since: Some(since), ..query(None, 9) };
-        page(&listing, &fixture.projector.views, RecordKind::Alert, &query).expect("readable").total
+        page(&all(&listing), &fixture.projector.views, RecordKind::Alert, &query).expect("readable").total
     };
     let last = listing.read().newest_first(None).next().expect("listing is not empty").latest;
     assert_eq!((total_since(Since::Position(Position(0))), total_since(Since::Position(Position(last.0 - 1)))), (5, 1));
@@ -109,7 +123,7 @@ fn label_is_rechecked_when_view_is_loaded() {
     let (fixture, listing) = store_with_alerts(3);
     let stricter = ListQuery { clearance: Tlp::Clear, ..query(None, 9) };
     let read =
-        |query: &ListQuery| page(&listing, &fixture.projector.views, RecordKind::Alert, query).expect("readable");
+        |query: &ListQuery| page(&all(&listing), &fixture.projector.views, RecordKind::Alert, query).expect("readable");
     assert_eq!((read(&stricter).items.len(), read(&query(None, 9)).items.len()), (0, 3));
     let snapshot = fixture.store.reader().snapshot().expect("memory");
     let row = *listing.read().newest_first(None).next().expect("listing is not empty");
@@ -126,6 +140,7 @@ fn corrupt_entry_does_not_fail_list() {
     drop(snapshot);
     let entries = vec![EntryRow { log: row.log, seq: row.seq, bytes: b"damaged".to_vec() }];
     fixture.store.commit(&Commit { entries, ..Commit::default() }).expect("in-memory commit succeeds");
-    let page = page(&listing, &fixture.projector.views, RecordKind::Alert, &query(None, 20)).expect("listing succeeds");
+    let page =
+        page(&all(&listing), &fixture.projector.views, RecordKind::Alert, &query(None, 20)).expect("listing succeeds");
     assert_eq!(page.items.len(), 8);
 }

@@ -120,15 +120,16 @@ fn parse_since(text: &str) -> Result<Since, String> {
 
 /// Like `fetch_pages`, but queries each severity in descending order. Never returns a cursor.
 fn fetch_by_severity(args: &ListArgs, api: &Api) -> Result<PageResponse<AlertListItem>, Error> {
-    let (mut items, mut total, limit) = (Vec::new(), 0, args.limit as usize);
+    let (mut items, mut total, mut index_behind, limit) = (Vec::new(), 0, false, args.limit as usize);
     for severity in Severity::ALL.iter().rev() {
         // Keep querying after the limit is reached, because the remaining severities count towards the total.
         let page = fetch_pages(args, api, Some(*severity), limit.saturating_sub(items.len()).max(1))?;
         total += page.total;
+        index_behind |= page.index_behind;
         items.extend(page.items);
     }
     items.truncate(limit);
-    Ok(PageResponse { items, next: None, total })
+    Ok(PageResponse { items, next: None, total, index_behind })
 }
 
 /// Fetches pages until `limit` or the end of the list.

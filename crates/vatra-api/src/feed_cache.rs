@@ -1,0 +1,64 @@
+//! Cache of feed validators and blocklists, which makes polling an unchanged feed cheap.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use vatra_model::schema::enums::Tlp;
+use vatra_model::{RecordId, WallMs};
+
+/// Maximum number of cached files.
+const FILES_MAX: usize = 64;
+/// Maximum total size of the cached blocklists, in bytes.
+const BYTES_MAX: usize = 64 << 20;
+
+/// What is known about one file for one combination of clearance and filters.
+#[derive(Clone, Debug)]
+pub(crate) struct CachedFile {
+    /// The archive's generation when the file was last known to be current.
+    pub(crate) generation: u64,
+    /// A hash of the versions of the records from which the file was built.
+    pub(crate) inputs: u128,
+    /// The time at which the file changes even if no record does.
+    pub(crate) valid_until: Option<WallMs>,
+    pub(crate) etag: String,
+    pub(crate) tlp: Tlp,
+    pub(crate) content: Option<CachedContent>,
+}
+
+/// The body of a blocklist.
+#[derive(Clone, Debug)]
+pub(crate) struct CachedContent {
+    pub(crate) body: Bytes,
+    /// The restricted alerts that contribute to it, for the audit log.
+    pub(crate) sources: Arc<[(RecordId, Tlp)]>,
+}
+
+/// The most recently updated files, newest first.
+#[derive(Debug, Default)]
+pub(crate) struct FeedCache {
+    files: Mutex<VecDeque<(String, CachedFile)>>,
+    /// Held while a blocklist is built, which bounds memory and lets concurrent clients share the result.
+    pub(crate) building: Arc<tokio::sync::Mutex<()>>,
+}
+
+impl FeedCache {
+    pub(crate) fn get(&self, key: &str) -> Option<CachedFile> {
+        self.files.lock().iter().find(|(known, _)| known == key).map(|(_, file)| file.clone())
+    }
+
+    pub(crate) fn insert(&self, key: String, file: CachedFile) {
+        let mut files = self.files.lock();
+        files.retain(|(known, _)| *known != key);
+        files.push_front((key, file));
+        files.truncate(FILES_MAX);
+        let mut bytes_left = BYTES_MAX;
+        for (_, file) in files.iter_mut() {
+            match bytes_left.checked_sub(file.content.as_ref().map_or(0, |content| content.body.len())) {
+                Some(left) => bytes_left = left,
+                None => file.content = None,
+            }
+        }
+    }
+}
