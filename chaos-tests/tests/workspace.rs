@@ -186,7 +186,8 @@ fn sans_io_crates_use_no_io_or_clock() {
     for name in SANS_IO {
         let files = rust_files(&root().join("crates").join(name).join("src"));
         assert!(!files.is_empty(), "{name} has no sources");
-        for path in files {
+        // A file named `tests.rs` is the body of a test module.
+        for path in files.into_iter().filter(|path| !path.ends_with("tests.rs")) {
             wrong.extend(io_names_in(&fs::read_to_string(&path).unwrap()).into_iter().map(|(line, word)| {
                 format!("{}:{line}: {word}", path.strip_prefix(root()).unwrap_or(&path).display())
             }));
