@@ -70,6 +70,8 @@ enum Command {
     /// Publish, import, read and respond to alerts.
     #[command(subcommand)]
     Alert(alert::AlertCommand),
+    /// Search alerts by text, or look up indicator values.
+    Search(alert::SearchArgs),
     /// List the audiences whose sealed records this node can read.
     #[command(subcommand)]
     Audience(audience::AudienceCommand),
@@ -171,6 +173,7 @@ fn run(cli: Cli) -> anyhow::Result<ExitCode> {
     let mut out = Printer::new(target.json);
     let exit: Exit = match command {
         Command::Alert(command) => alert::run(command, &target, &mut out)?,
+        Command::Search(args) => alert::search(&args, &target, &mut out)?,
         Command::Contact(command) => contact::run(command, &target, &mut out)?,
         Command::Audience(command) => audience::run(&command, &target, &mut out)?,
         Command::Duty(args) => duty::run(&args, &target, &mut out)?,

@@ -3,10 +3,12 @@
 mod claim;
 mod import;
 mod indicators;
+mod paste;
 mod publish;
 mod reach;
 mod read;
 mod respond;
+mod search;
 mod view;
 
 use clap::{Args, Subcommand};
@@ -14,6 +16,7 @@ use vatra_api_types::routes::{CancelAlert, ResolveAlert};
 use vatra_api_types::{ClosingBody, IfMatch, Receipt};
 use vatra_model::RecordPrefix;
 
+pub(crate) use self::search::{SearchArgs, search};
 pub(crate) use self::view::short_minutes;
 use super::exit::Exit;
 use super::print::{self, Printer};

@@ -80,8 +80,8 @@ pub(crate) struct AlertFields {
     /// Vulnerability IDs, such as CVE-2026-1234.
     #[arg(long = "vulnerability", value_name = "ID", value_delimiter = ',')]
     vulnerabilities: Vec<String>,
-    /// Indicator: {"iid":..,"type":..,"value":..}.
-    #[arg(long = "indicator", value_name = "JSON", value_parser = json_object)]
+    /// Indicator: a value, which may be defanged, or {"type":..,"value":..,"to_ids":..}.
+    #[arg(long = "indicator", value_name = "VALUE|JSON", value_parser = indicator)]
     indicators: Vec<Value>,
     /// Attachment: {"sha256":..,"size":..,"mime":..,"name":..}.
     #[arg(long = "attachment", value_name = "JSON", value_parser = json_object)]
@@ -212,6 +212,10 @@ pub(crate) fn json_object(text: &str) -> Result<Value, String> {
 /// Parses a JSON object, or wraps a bare URL as `{"url": ...}`.
 pub(crate) fn url_or_object(text: &str) -> Result<Value, String> {
     if text.starts_with('{') { json_object(text) } else { Ok(json!({"url": text})) }
+}
+
+fn indicator(text: &str) -> Result<Value, String> {
+    if text.starts_with(['{', '[']) { json_object(text) } else { Ok(json!({"value": text})) }
 }
 
 fn timeline(text: &str) -> Result<Value, String> {

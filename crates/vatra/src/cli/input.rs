@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::{self, Read};
+use std::io::{self, BufRead, BufReader, Read};
 use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -17,9 +17,12 @@ use vatra_model::draft::DraftError;
 use vatra_node::privileges::as_owner;
 
 use super::exit::usage;
+use super::print;
 
 /// Maximum size in bytes of a JSON file that describes one record.
 const RECORD_BYTES_MAX: u64 = 1024 * 1024;
+/// Maximum length of the response to a prompt in bytes.
+const RESPONSE_BYTES_MAX: u64 = 1024;
 /// Maximum duration from now that a time argument accepts, in days.
 const DURATION_DAYS_MAX: u64 = 3660;
 
@@ -58,6 +61,14 @@ pub(crate) fn read_bounded(path: &Path, bytes_max: u64) -> anyhow::Result<Vec<u8
     let length = read.with_context(|| path.display().to_string())?;
     anyhow::ensure!(length as u64 <= bytes_max, "{}: input exceeds the limit of {bytes_max} bytes", path.display());
     Ok(bytes)
+}
+
+/// Prints `question` to standard error, and returns whether the next line from `terminal` is "y" or "yes".
+pub(crate) fn confirm(question: &str, terminal: impl Read) -> io::Result<bool> {
+    print::note(&format!("{question} [y/N]"));
+    let mut response = String::new();
+    BufReader::new(terminal.take(RESPONSE_BYTES_MAX)).read_line(&mut response)?;
+    Ok(matches!(&*response.trim().to_lowercase(), "y" | "yes"))
 }
 
 /// Opens a file that the operator named, for reading.

@@ -80,19 +80,28 @@ impl Printer {
 }
 
 /// Formats a table as [`Printer::table`] prints it.
-pub(crate) fn table(headings: &[&str], rows: Vec<Vec<String>>) -> String {
+pub(crate) fn table(headings: &[&str], mut rows: Vec<Vec<String>>) -> String {
+    // Never wrap the first column, which holds an ID or name that users copy.
+    for first in rows.iter_mut().filter_map(|row| row.first_mut()) {
+        *first = truncate(first, FIRST_CHARS_MAX);
+    }
+    format_table(headings, rows, ContentArrangement::Dynamic)
+}
+
+/// Formats a table of any width with one line per row, for values that must not be wrapped, such as hashes.
+pub(crate) fn wide_table(headings: &[&str], rows: Vec<Vec<String>>) -> String {
+    format_table(headings, rows, ContentArrangement::Disabled)
+}
+
+fn format_table(headings: &[&str], rows: Vec<Vec<String>>, arrangement: ContentArrangement) -> String {
     let mut table = Table::new();
     table
         .load_preset(presets::NOTHING)
-        .set_content_arrangement(ContentArrangement::Dynamic)
+        .set_content_arrangement(arrangement)
         .force_no_tty()
         .set_width(COLUMNS_MAX)
         .set_header(headings.iter().map(|heading| heading.to_uppercase()));
-    for mut row in rows {
-        // Never wrap the first column, which holds an ID or name that users copy.
-        if let Some(first) = row.first_mut() {
-            *first = truncate(first, FIRST_CHARS_MAX);
-        }
+    for row in rows {
         table.add_row(row.into_iter().map(|cell| sanitize(&cell)));
     }
     for column in table.column_iter_mut() {

@@ -243,6 +243,33 @@ fn search_continues_past_empty_pages() {
 }
 
 #[test]
+fn searches_warn_and_exit_with_3_if_index_is_behind() {
+    let node = FakeNode::start(|_| {
+        let empty =
+            json!({"items": [], "next": null, "total": 0, "tlp": "clear", "unrecognised": [], "index_behind": true});
+        FakeResponse::json(200, &empty)
+    });
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("values.txt");
+    fs::write(&file, String::from_iter((0..10_001).map(|number| format!("host{number}.example\n")))).unwrap();
+    let searches: [&[&str]; 4] = [
+        &["search", "--indicators", file.to_str().unwrap()],
+        &["search", "two", "words", "--json"],
+        &["search", "203.0.113.7"],
+        &["alert", "list", "--text", "word"],
+    ];
+    for arguments in searches {
+        let output = vatra(&node, arguments);
+        assert_eq!(output.status.code(), Some(3), "{arguments:?}: {}", stderr(&output));
+        assert!(stderr(&output).contains("warning: the search index is behind"), "{arguments:?}");
+    }
+    let requests = node.requests();
+    let batch = |index: usize| serde_json::from_slice::<Value>(&requests[index].body).unwrap()["values"].take();
+    assert_eq!((batch(0).as_array().map(Vec::len), batch(1)), (Some(10_000), json!(["host10000.example"])));
+    assert!(requests[2].path.ends_with("&text=two+words"), "{}", requests[2].path);
+}
+
+#[test]
 fn tail_reconnects_from_last_cursor() {
     let node = FakeNode::start(|request| {
         let event = |number: usize| {

@@ -15,6 +15,7 @@ use std::time::Duration;
 use anyhow::Context;
 use clap::Args;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+use sha2::{Digest as _, Sha256};
 use vatra_formats::import::{
     DETECT_HEAD_BYTES, Format, INPUT_BYTES_MAX, ImportDefaults, ImportedItem, Importer, ProblemCause, detect, import,
 };
@@ -26,7 +27,7 @@ use self::source::ImportedAlerts;
 use self::tally::Tally;
 use crate::cli::api::Api;
 use crate::cli::audience::To;
-use crate::cli::exit::Exit;
+use crate::cli::exit::{Exit, usage};
 use crate::cli::fields::enum_parser;
 use crate::cli::input;
 use crate::cli::print::{self, Printer};
@@ -65,10 +66,14 @@ pub(crate) struct ImportArgs {
     writers: Vec<MemberCode>,
     #[command(flatten)]
     to: To,
+    /// Identify a list or table by its file name instead of its content. It then replaces the indicators of the last
+    /// file of that name that was imported with --by-name or --watch.
+    #[arg(long)]
+    by_name: bool,
     /// Validate the file without sending anything.
     #[arg(long)]
     dry_run: bool,
-    /// Keep running, and import the file (or each file in the directory) whenever it changes.
+    /// Keep running, and import the file (or each file in the directory) whenever it changes. Implies --by-name.
     #[arg(long, conflicts_with = "dry_run")]
     watch: bool,
     /// Polling interval for --watch, such as 5s or 10m.
@@ -80,6 +85,9 @@ pub(crate) struct ImportArgs {
 pub(crate) fn run(args: &ImportArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     if args.watch {
         return watch::run(args, target, out);
+    }
+    if args.by_name && args.file == Path::new("-") {
+        return Err(usage("--by-name requires a file, not standard input"));
     }
     let api = if args.dry_run { None } else { Some(target.connect()?) };
     let (tally, sent) = import_file(args, &args.file, api.as_ref())?;
@@ -114,7 +122,10 @@ fn import_file(args: &ImportArgs, file: &Path, api: Option<&Api>) -> anyhow::Res
     let bar = progress_bar(|| import(&bytes, format, &defaults).count());
     let mut tally = Tally::new(bar.clone());
     let mut importer = import(&bytes, format, &defaults);
-    let sent = send_all(&mut importer, api, &mut tally);
+    // Unrelated lists often share a name such as `iocs.txt`, and must not replace each other.
+    let is_by_content = matches!(format, Format::List | Format::Csv) && !(args.by_name || args.watch);
+    let content_id = is_by_content.then(|| format!("list:{}", hex::encode(&Sha256::digest(&bytes)[..16])));
+    let sent = send_all(&mut importer, content_id.as_deref(), api, &mut tally);
     tally.unmapped = importer.skipped().clone();
     bar.finish_and_clear();
     Ok((tally, sent))
@@ -122,20 +133,28 @@ fn import_file(args: &ImportArgs, file: &Path, api: Option<&Api>) -> anyhow::Res
 
 /// Sends all items in batches, then applies the source's withdrawals.
 ///
-/// `api` is `None` in a dry run, where every valid item counts as new.
-fn send_all(importer: &mut Importer<'_>, api: Option<&Api>, tally: &mut Tally) -> anyhow::Result<()> {
+/// `content_id` replaces the external ID of a file that is one item. `api` is `None` in a dry run, where every valid
+/// item counts as new.
+fn send_all(
+    importer: &mut Importer<'_>,
+    content_id: Option<&str>,
+    api: Option<&Api>,
+    tally: &mut Tally,
+) -> anyhow::Result<()> {
     let mut batch = Batch::default();
     let (mut withdrawn, mut restricted) = (Vec::new(), Vec::new());
     let mut seen_ids = BTreeSet::new();
     for item in importer.by_ref() {
         tally.bar.inc(1);
-        let item_ref = ItemRef { location: item.location, external_id: item.external_id };
+        let item_ref =
+            ItemRef { location: item.location, external_id: content_id.map_or(item.external_id, str::to_owned) };
         for problem in &item.invalid_indicators {
             tally.warn(&item_ref, problem, "correct the invalid indicators at the source, then import the file again");
         }
         match item.result {
             Ok(ImportedItem::Alert(mut draft)) => {
                 seen_ids.insert(item_ref.external_id.clone());
+                draft.external_id = content_id.map(str::to_owned).or(draft.external_id);
                 draft.source_modified = item.source_modified.or(draft.source_modified);
                 let line = serde_json::to_vec(&draft).context("failed to serialise alert as JSON")?;
                 if !batch.has_capacity_for(&line) {

@@ -49,10 +49,11 @@ pub(crate) fn run(args: &IndicatorsArgs, target: &Target, out: &mut Printer) -> 
         out.raw(text.as_bytes())?;
     } else {
         let to_row = |item: &Indicator| {
-            vec![item.iid.clone(), item.kind.clone(), flat(&item.value.as_ref().or(item.pattern.as_ref()))]
+            let (value, to_ids) = (item.value.as_ref().or(item.pattern.as_ref()), item.to_ids != Some(false));
+            vec![item.iid.clone(), item.kind.clone(), flat(&value), flat(&to_ids)]
         };
         out.line(&tlp::heading(tlp))?;
-        out.table(&["iid", "type", "value"], items.iter().map(to_row).collect())?;
+        out.table(&["iid", "type", "value", "to_ids"], items.iter().map(to_row).collect())?;
         print::note(&format!("{} indicators", items.len()));
     }
     if missing > 0 {
@@ -63,7 +64,7 @@ pub(crate) fn run(args: &IndicatorsArgs, target: &Target, out: &mut Printer) -> 
 }
 
 /// Joins all pages. The result has the strictest label that the alert had while they were read.
-fn fetch_all(id: RecordId, api: &Api) -> anyhow::Result<IndicatorPage> {
+pub(super) fn fetch_all(id: RecordId, api: &Api) -> anyhow::Result<IndicatorPage> {
     let fetch = |cursor| api.call(ReadAlertIndicators { id, limit: Some(PageLimit(PAGE_ITEMS)), cursor });
     let mut all = fetch(None)?;
     while let Some(cursor) = all.next {

@@ -8,11 +8,13 @@ use vatra_api_types::routes::{CreateAlert, ReaddressAlert, UpdateAlert};
 use vatra_api_types::{CreateOutcome, IdempotencyKey, IfMatch, ReaddressRequest};
 use vatra_client::Error;
 use vatra_client::blocking::wait;
+use vatra_formats::export::tlp_label;
 use vatra_model::RecordPrefix;
 use vatra_model::draft::{AlertDraft, AlertPatch};
 use vatra_model::schema::enums::Tlp;
 
-use super::{print_receipt, print_warnings};
+use super::paste::PasteArgs;
+use super::{indicators, print_receipt, print_warnings};
 use crate::cli::audience::{To, print_preview};
 use crate::cli::exit::{Exit, usage};
 use crate::cli::fields::{AlertFields, CreationFields, enum_parser};
@@ -32,6 +34,8 @@ pub(crate) struct PublishArgs {
     /// Key that makes retries safe: requests with the same key publish only once (default: random).
     #[arg(long, value_name = "KEY")]
     idempotency_key: Option<String>,
+    #[command(flatten)]
+    pasted: PasteArgs,
     #[command(flatten)]
     fields: AlertFields,
     #[command(flatten)]
@@ -78,11 +82,14 @@ pub(crate) struct UpdateArgs {
     #[arg(long, value_name = "FIELD=KEY", value_parser = input::field_key)]
     remove: Vec<(String, String)>,
     #[command(flatten)]
+    pasted: PasteArgs,
+    #[command(flatten)]
     fields: AlertFields,
 }
 
 /// Publishes an alert, or previews its audience with `--dry-run`.
 pub(crate) fn publish(args: &PublishArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
+    let paste = args.pasted.read(args.file.as_deref())?;
     let mut alert = input::read_object(args.file.as_deref())?;
     alert.extend(args.fields.to_json()?);
     args.creation.add_to(&mut alert);
@@ -90,11 +97,18 @@ pub(crate) fn publish(args: &PublishArgs, target: &Target, out: &mut Printer) ->
         check_required_fields(&alert)?;
     }
     args.to.add_to(&mut alert);
+    if let Some(paste) = &paste {
+        paste.add_to(&mut alert);
+    }
     let api = target.connect()?;
     let body = input::parse_draft(alert, AlertDraft::from_json)?;
     if args.dry_run {
+        paste.map_or(Ok(()), |paste| paste.print_preview(out))?;
         print_preview(&wait(api.preview(body))?, out)?;
         return Ok(Exit::Success);
+    }
+    if let Some(paste) = paste {
+        paste.confirm(&format!("Publish the alert as {}?", tlp_label(body.tlp)), out)?;
     }
     let key = args.idempotency_key.clone().unwrap_or_else(|| uuid::Uuid::new_v4().to_string());
     let request =
@@ -114,12 +128,25 @@ pub(crate) fn publish(args: &PublishArgs, target: &Target, out: &mut Printer) ->
 
 /// Updates fields of an alert.
 pub(crate) fn update(args: &UpdateArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
+    let mut paste = args.pasted.read(args.file.as_deref())?;
     let mut fields = input::read_object(args.file.as_deref())?;
     fields.extend(args.fields.to_json()?);
-    let patch = input::patch(fields, &args.clear, &args.add, &args.remove)?;
     let api = target.connect()?;
+    let mut add = args.add.clone();
+    if let Some(paste) = &mut paste {
+        paste.keep(&indicators::fetch_all(api.alert_id(args.id)?, &api)?.items);
+        add.extend(paste.elements().filter(|element| !args.add.contains(element)));
+        if fields.is_empty() && add.is_empty() && args.clear.is_empty() && args.remove.is_empty() {
+            paste.print_preview(out)?;
+            anyhow::bail!("the alert already has every value in the text; nothing was changed");
+        }
+    }
+    let patch = input::patch(fields, &args.clear, &add, &args.remove)?;
     let id = api.alert_id(args.id)?;
     let body = input::parse_patch(patch, AlertPatch::from_json)?;
+    if let Some(paste) = paste {
+        paste.confirm(&format!("Update alert {id}?"), out)?;
+    }
     print_receipt(&api.call(UpdateAlert { id, if_match: IfMatch::default(), body })?, &format!("updated {id}"), out)
 }
 

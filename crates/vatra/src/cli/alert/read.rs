@@ -1,6 +1,7 @@
 //! `vatra alert list` and `vatra alert show`.
 
 use std::collections::BTreeSet;
+use std::io;
 
 use clap::Args;
 use clap::builder::PossibleValuesParser;
@@ -26,7 +27,7 @@ use crate::cli::tlp;
 /// Maximum number of alerts per list request.
 const PAGE_ITEMS_MAX: usize = 200;
 /// Length of the ID prefix shown in lists. Every command accepts a prefix of this length.
-const ID_DIGITS: usize = 8;
+pub(super) const ID_DIGITS: usize = 8;
 /// Maximum length of a title in a list, in characters, so that each alert fits on one line.
 const TITLE_CHARS_MAX: usize = 48;
 
@@ -37,6 +38,16 @@ const NAMES_CHARS_MAX: usize = 40;
 
 #[derive(Debug, Args)]
 pub(crate) struct ListArgs {
+    /// List only alerts that match these words, "phrases", prefixes* and indicator values, as in `vatra search`.
+    #[arg(long)]
+    text: Option<String>,
+    #[command(flatten)]
+    options: ListOptions,
+}
+
+/// Filters, order and paging of a list of alerts.
+#[derive(Debug, Args)]
+pub(super) struct ListOptions {
     /// List only alerts of this severity.
     #[arg(long, value_parser = enum_parser(Severity::ALL, Severity::as_str))]
     severity: Option<Severity>,
@@ -52,9 +63,6 @@ pub(crate) struct ListArgs {
     /// List only alerts received or changed since a duration ago (8h), a time (2026-12-17T22:00) or a stream position.
     #[arg(long, value_name = "TIME", value_parser = parse_since)]
     since: Option<Since>,
-    /// List only alerts whose title or body contains this text.
-    #[arg(long)]
-    text: Option<String>,
     /// Apply a filter, such as min_severity=moderate or kind=outage. If repeated, all filters must match.
     #[arg(long = "filter", value_name = "NAME=VALUE", value_parser = input::filter)]
     filters: Vec<(String, String)>,
@@ -81,24 +89,88 @@ pub(crate) struct ShowArgs {
     history: bool,
 }
 
+impl ListOptions {
+    /// Returns the conditions that the options set.
+    pub(super) fn filters(&self) -> Filters {
+        let options = [
+            ("severity", self.severity.map(|word| word.to_string())),
+            ("sector", self.sector.map(|word| word.to_string())),
+            ("owner", self.owner.map(|owner| owner.to_string())),
+            ("status", self.status.clone()),
+        ];
+        let given = options.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?)));
+        Filters(given.chain(self.filters.iter().cloned()).collect())
+    }
+
+    /// Returns whether `--since` or `--after` selects a part of the list.
+    pub(super) fn has_range(&self) -> bool {
+        self.since.is_some() || self.after.is_some()
+    }
+
+    /// Fetches the alerts that match the options and `text`, up to `--limit`.
+    pub(super) fn fetch(&self, text: Option<&str>, api: &Api) -> Result<PageResponse<AlertListItem>, Error> {
+        let filters = text.iter().fold(self.filters(), |filters, text| filters.with("text", text));
+        if self.gravest {
+            self.fetch_by_severity(&filters, api)
+        } else {
+            self.fetch_pages(filters, api, self.limit as usize)
+        }
+    }
+
+    /// Like `fetch_pages`, but queries each severity in descending order. Never returns a cursor.
+    fn fetch_by_severity(&self, filters: &Filters, api: &Api) -> Result<PageResponse<AlertListItem>, Error> {
+        let (mut items, mut total, mut index_behind, limit) = (Vec::new(), 0, false, self.limit as usize);
+        for severity in Severity::ALL.iter().rev() {
+            // Keep querying after the limit is reached, because the remaining severities count towards the total.
+            let wanted = limit.saturating_sub(items.len()).max(1);
+            let page = self.fetch_pages(filters.clone().with("severity", severity), api, wanted)?;
+            total += page.total;
+            index_behind |= page.index_behind;
+            items.extend(page.items);
+        }
+        items.truncate(limit);
+        Ok(PageResponse { items, next: None, total, index_behind })
+    }
+
+    /// Fetches pages until `limit` or the end of the list.
+    fn fetch_pages(&self, filters: Filters, api: &Api, limit: usize) -> Result<PageResponse<AlertListItem>, Error> {
+        let query = ListParameters { since: self.since, grouped: !self.each, filters, ..ListParameters::default() };
+        join_pages(self.after.clone().map(CursorText), limit, |cursor, wanted| {
+            let limit = Some(PageLimit(wanted.min(PAGE_ITEMS_MAX)));
+            api.call(ListAlerts { query: ListParameters { limit, cursor, ..query.clone() } })
+        })
+    }
+}
+
 /// Lists alerts, up to `--limit`.
 pub(crate) fn list(args: &ListArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
-    let api = target.connect()?;
-    let limit = args.limit as usize;
-    let page =
-        if args.gravest { fetch_by_severity(args, &api)? } else { fetch_pages(args, &api, args.severity, limit)? };
+    let page = args.options.fetch(args.text.as_deref(), &target.connect()?)?;
+    print_page(&page, out)?;
+    Ok(check_index(page.index_behind))
+}
+
+/// Prints a list of alerts as a table or as JSON.
+pub(super) fn print_page(page: &PageResponse<AlertListItem>, out: &mut Printer) -> io::Result<()> {
     if out.is_json() {
-        out.json(&page)?;
-        return Ok(Exit::Success);
+        return out.json(page);
     }
     out.table(&["id", "owner", "severity", "status", "received", "title"], page.items.iter().map(row).collect())?;
     // The total of a search covers only the alerts that its last page scanned.
     let of_total = if page.total >= page.items.len() as u64 { format!(" of {}", page.total) } else { String::new() };
     print::note(&format!("{}{of_total} alerts", page.items.len()));
-    if let Some(cursor) = page.next {
+    if let Some(cursor) = &page.next {
         print::note(&format!("for the next page, add --after {cursor}"));
     }
-    Ok(Exit::Success)
+    Ok(())
+}
+
+/// Warns and returns [`Exit::Partial`] if the search index is behind, so that no script concludes that nothing is known.
+pub(super) fn check_index(is_behind: bool) -> Exit {
+    if !is_behind {
+        return Exit::Success;
+    }
+    print::warning("the search index is behind, so matching alerts may be missing; repeat the search later");
+    Exit::Partial
 }
 
 /// Formats an alert. Its owner is followed by the number of other alerts about the same item, such as `UA +2`.
@@ -116,43 +188,6 @@ fn row(item: &AlertListItem) -> Vec<String> {
 
 fn parse_since(text: &str) -> Result<Since, String> {
     text.parse().map(|position| Since::Position(Position(position))).or_else(|_| input::past(text).map(Since::Time))
-}
-
-/// Like `fetch_pages`, but queries each severity in descending order. Never returns a cursor.
-fn fetch_by_severity(args: &ListArgs, api: &Api) -> Result<PageResponse<AlertListItem>, Error> {
-    let (mut items, mut total, mut index_behind, limit) = (Vec::new(), 0, false, args.limit as usize);
-    for severity in Severity::ALL.iter().rev() {
-        // Keep querying after the limit is reached, because the remaining severities count towards the total.
-        let page = fetch_pages(args, api, Some(*severity), limit.saturating_sub(items.len()).max(1))?;
-        total += page.total;
-        index_behind |= page.index_behind;
-        items.extend(page.items);
-    }
-    items.truncate(limit);
-    Ok(PageResponse { items, next: None, total, index_behind })
-}
-
-/// Fetches pages until `limit` or the end of the list.
-fn fetch_pages(
-    args: &ListArgs,
-    api: &Api,
-    severity: Option<Severity>,
-    limit: usize,
-) -> Result<PageResponse<AlertListItem>, Error> {
-    let options = [
-        ("severity", severity.map(|word| word.to_string())),
-        ("sector", args.sector.map(|word| word.to_string())),
-        ("owner", args.owner.map(|owner| owner.to_string())),
-        ("status", args.status.clone()),
-        ("text", args.text.clone()),
-    ];
-    let given = options.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?)));
-    let filters = Filters(given.chain(args.filters.iter().cloned()).collect());
-    let query = ListParameters { since: args.since, grouped: !args.each, filters, ..ListParameters::default() };
-    join_pages(args.after.clone().map(CursorText), limit, |cursor, wanted| {
-        let limit = Some(PageLimit(wanted.min(PAGE_ITEMS_MAX)));
-        api.call(ListAlerts { query: ListParameters { limit, cursor, ..query.clone() } })
-    })
 }
 
 /// Prints an alert, or its change history with `--history`.

@@ -106,7 +106,11 @@ fn thousands(number: u64) -> String {
 
 /// Formats a member's response, marking it as outdated if the alert's severity has since been raised.
 fn format_response(response: &ResponseView) -> String {
-    let visible = flat(&ResponseView { answered: None, outdated: false, version: Vec::new(), ..response.clone() });
+    let mut shown = ResponseView { answered: None, outdated: false, version: Vec::new(), ..response.clone() };
+    let sightings = std::mem::take(&mut shown.sightings).into_iter().map(|sighting| {
+        format!(", {} ({})", if sighting.is_positive() { "sighting" } else { "negative sighting" }, flat(&sighting))
+    });
+    let visible = flat(&shown) + &String::from_iter(sightings);
     let severity = response.answered.as_ref().map_or("lower", |answered| answered.severity.as_str());
     if response.outdated { format!("outdated (severity was {severity}): {visible}") } else { visible }
 }

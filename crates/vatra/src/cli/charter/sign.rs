@@ -1,6 +1,6 @@
 //! `vatra charter sign`: displays a draft, asks for confirmation at a terminal, and signs what it displayed.
 
-use std::io::{self, BufRead, IsTerminal, Read};
+use std::io::{self, IsTerminal};
 use std::path::PathBuf;
 
 use anyhow::ensure;
@@ -10,12 +10,10 @@ use serde_json::json;
 use super::describe_draft;
 use super::review::Review;
 use crate::cli::exit::Exit;
+use crate::cli::input;
 use crate::cli::print::{self, Printer};
 use crate::cli::target::Target;
 use crate::founding::{CharterDraft, MemberKeys, record_signature};
-
-/// Maximum length of the response to the prompt in bytes.
-const RESPONSE_BYTES_MAX: u64 = 1024;
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -53,10 +51,8 @@ pub(super) fn run(args: &SignArgs, target: &Target, out: &mut Printer) -> anyhow
     review.warnings.iter().for_each(|warning| print::warning(warning));
     let epoch = draft.epoch_number();
     if must_confirm {
-        print::note(&format!("Sign epoch {epoch}? A signature cannot be withdrawn. [y/N]"));
-        let mut response = String::new();
-        io::stdin().lock().take(RESPONSE_BYTES_MAX).read_line(&mut response)?;
-        ensure!(matches!(&*response.trim().to_lowercase(), "y" | "yes"), "not confirmed; nothing was signed");
+        let question = format!("Sign epoch {epoch}? A signature cannot be withdrawn.");
+        ensure!(input::confirm(&question, io::stdin())?, "not confirmed; nothing was signed");
     }
     let member = MemberKeys::load(&args.member)?;
     let votes = draft.sign(&member)?;

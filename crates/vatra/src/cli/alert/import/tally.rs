@@ -15,6 +15,9 @@ const LISTED_MAX: usize = 1000;
 /// Maximum number of delisted alerts that are named in the human-readable note.
 const DELISTED_SHOWN_MAX: usize = 20;
 
+/// Key under which the importer counts invalid indicators among the unmapped objects.
+const INVALID_INDICATOR: &str = "invalid indicator";
+
 /// Outcome counts and problems for the items of one file.
 #[derive(Debug)]
 pub(super) struct Tally {
@@ -145,8 +148,9 @@ impl Tally {
 
     /// Prints what was not imported, and the suggested next steps, to standard error.
     pub(super) fn print_notes(&self) {
-        if !self.unmapped.is_empty() {
-            let types: Vec<String> = self.unmapped.iter().map(|(kind, count)| format!("{count} {kind}")).collect();
+        let unmapped = self.unmapped.iter().filter(|(kind, _)| *kind != INVALID_INDICATOR);
+        let types: Vec<String> = unmapped.map(|(kind, count)| format!("{count} {kind}")).collect();
+        if !types.is_empty() {
             print::note(&format!("not mapped to any alert: {}", types.join(", ")));
         }
         if !self.delisted.is_empty() {
@@ -166,7 +170,8 @@ impl Tally {
             |count: usize, outcome: &str| if count > 0 { format!(", {count} {outcome}") } else { String::new() };
         let omitted = optional(self.skipped, "skipped as ended or erased")
             + &optional(self.unpublished, "skipped as unpublished")
-            + &optional(self.rejected, "rejected");
+            + &optional(self.rejected, "rejected")
+            + &optional(self.unmapped.get(INVALID_INDICATOR).copied().unwrap_or(0), "invalid indicator(s) left out");
         if dry_run {
             return format!("{} valid{omitted}; dry run, nothing was sent", self.new);
         }

@@ -1,0 +1,149 @@
+//! `--paste`: extracts indicators from free text, shows a preview, and asks for confirmation.
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::{self, IsTerminal};
+use std::path::{Path, PathBuf};
+
+use anyhow::{anyhow, bail, ensure};
+use clap::Args;
+use serde_json::{Map, Value, json};
+use vatra_api_types::limits::EXTRACT_BYTES_MAX;
+use vatra_formats::indicators::{Extraction, Found, extract};
+use vatra_model::observable::Observable;
+use vatra_model::schema::alert_elements::Indicator;
+
+use crate::cli::exit::usage;
+use crate::cli::input;
+use crate::cli::print::{self, Printer};
+
+#[derive(Debug, Args)]
+pub(super) struct PasteArgs {
+    /// Add the indicators and CVE IDs in a text file, or in standard input with `-`. Shows a preview and asks for
+    /// confirmation.
+    #[arg(long, value_name = "FILE|-")]
+    paste: Option<PathBuf>,
+    /// Accept the preview of --paste without asking. Required if there is no terminal.
+    #[arg(long, requires = "paste")]
+    yes: bool,
+}
+
+/// The values that were extracted from a pasted text.
+pub(super) struct Paste {
+    extraction: Extraction,
+    /// Values that the alert has already.
+    listed: BTreeSet<Observable>,
+    is_accepted: bool,
+}
+
+impl PasteArgs {
+    /// Reads the text, if there is one. `json_file` is the command's other input.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the text is unreadable or larger than [`EXTRACT_BYTES_MAX`], or if both inputs are standard input.
+    pub(super) fn read(&self, json_file: Option<&Path>) -> anyhow::Result<Option<Paste>> {
+        let Some(path) = self.paste.as_deref() else { return Ok(None) };
+        if path == Path::new("-") && json_file == Some(path) {
+            return Err(usage("--paste and --file cannot both read standard input"));
+        }
+        let extraction = extract(&String::from_utf8_lossy(&input::read_bounded(path, EXTRACT_BYTES_MAX as u64)?));
+        if extraction.found.is_empty() && extraction.vulnerabilities.is_empty() {
+            rejections(&extraction).for_each(|line| print::note(&line));
+            bail!("{}: found no valid indicator or CVE ID; nothing was changed", path.display());
+        }
+        Ok(Some(Paste { extraction, listed: BTreeSet::new(), is_accepted: self.yes }))
+    }
+}
+
+impl Paste {
+    /// Leaves the values of `existing` as they are, so that pasting a report cannot make a context value actionable.
+    pub(super) fn keep(&mut self, existing: &[Indicator]) {
+        self.listed = existing.iter().flat_map(Indicator::typed_values).collect();
+    }
+
+    fn new_values(&self) -> impl Iterator<Item = &Found> {
+        self.extraction.found.iter().filter(|found| !self.listed.contains(&found.observable))
+    }
+
+    /// Returns the elements to add to an alert, each with the name of its list field.
+    pub(super) fn elements(&self) -> impl Iterator<Item = (String, Value)> {
+        let indicators = self.new_values().map(|Found { observable, warning, .. }| {
+            let mut indicator = json!({"type": observable.type_name(), "value": observable.to_string()});
+            if warning.is_some() {
+                indicator["to_ids"] = json!(false);
+            }
+            ("indicators".to_owned(), indicator)
+        });
+        indicators.chain(self.extraction.vulnerabilities.iter().map(|id| ("vulnerabilities".to_owned(), json!(id))))
+    }
+
+    /// Appends the elements to the lists of a new alert.
+    pub(super) fn add_to(&self, alert: &mut Map<String, Value>) {
+        for (field, element) in self.elements() {
+            // Validation collapses duplicate indicators, and reports a field that is not a list.
+            let is_indicator = field == "indicators";
+            if let Value::Array(list) = alert.entry(field).or_insert(json!([]))
+                && (is_indicator || !list.contains(&element))
+            {
+                list.push(element);
+            }
+        }
+    }
+
+    /// Prints what was extracted. It goes to standard error if the user must see it or if the output is JSON.
+    pub(super) fn print_preview(&self, out: &mut Printer) -> anyhow::Result<()> {
+        let row = |Found { observable, line, warning, .. }: &Found| {
+            let note = match warning {
+                _ if self.listed.contains(observable) => "already in the alert, unchanged".to_owned(),
+                Some(warning) => format!("context only: {warning}"),
+                None => String::new(),
+            };
+            vec![line.to_string(), observable.type_name().to_owned(), observable.to_string(), note]
+        };
+        let Extraction { found, vulnerabilities, .. } = &self.extraction;
+        let mut lines = vec![print::wide_table(&["line", "type", "value", "warning"], found.iter().map(row).collect())];
+        lines.extend(rejections(&self.extraction));
+        if !vulnerabilities.is_empty() {
+            lines.push(format!("vulnerabilities: {}", vulnerabilities.join(", ")));
+        }
+        let context = self.new_values().filter(|found| found.warning.is_some()).count();
+        let detection = self.new_values().count() - context;
+        lines.push(format!("{detection} for detection, {context} as context only (to_ids false, never blocked)"));
+        let preview = print::sanitize(&lines.join("\n"));
+        if out.is_json() || print::stderr_is_terminal() {
+            print::note(&preview);
+            return Ok(());
+        }
+        // A closed pipe must not be reported as success, because nothing has been sent yet.
+        out.line(&preview).map_err(|error| anyhow!("failed to display the preview: {error}"))
+    }
+
+    /// Prints the preview and, without `--yes`, asks `question` at the terminal.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the user declines, or if there is no terminal.
+    pub(super) fn confirm(&self, question: &str, out: &mut Printer) -> anyhow::Result<()> {
+        self.print_preview(out)?;
+        if self.is_accepted {
+            return Ok(());
+        }
+        let no_terminal = "no terminal to confirm at; nothing was changed, so check the preview and add --yes";
+        ensure!(print::stderr_is_terminal(), no_terminal);
+        let is_confirmed = if io::stdin().is_terminal() {
+            input::confirm(question, io::stdin())?
+        } else {
+            input::confirm(question, File::open("/dev/tty").map_err(|_| anyhow!(no_terminal))?)?
+        };
+        ensure!(is_confirmed, "not confirmed; nothing was changed");
+        Ok(())
+    }
+}
+
+fn rejections(extraction: &Extraction) -> impl Iterator<Item = String> {
+    extraction
+        .rejected
+        .iter()
+        .map(|value| format!("rejected on line {}: {} ({})", value.line, value.text, value.reason))
+}
