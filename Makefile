@@ -23,7 +23,7 @@ MDBOOK_VERSION := 0.5.2
 # Build dependencies. The optional packages are needed only by tests and benchmarks that create networks or run clients.
 PACKAGES := gcc libc6-dev make pkg-config
 PACKAGES_OPTIONAL := iproute2 nftables chromium chromium-driver openssl rsyslog rsyslog-gnutls libnbd-bin libfaketime e2fsprogs fuse3 \
-  tinyproxy-bin nginx strace mount procps python3-venv $(if $(shell command -v npm),,npm)
+  tinyproxy-bin nginx unbound strace mount procps python3-venv $(if $(shell command -v npm),,npm)
 RUST_MIN := $(shell sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
 
 export PATH := $(TOOLS)/bin:$(PATH)
@@ -81,10 +81,12 @@ setup: ## Install missing build dependencies (Debian packages), or list what to 
 	    if [ "$${#optional[@]}" -gt 0 ]; then \
 	      "$${root[@]}" env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "$${optional[@]}" >/dev/null \
 	        || echo "setup: continuing without $${optional[*]}; tests that need these packages will report them as missing" >&2; \
-	      if [[ " $${optional[*]} " == *" nginx "* ]]; then \
-	        echo "setup: disabling the nginx service, because the tests start their own"; \
-	        "$${root[@]}" systemctl disable --now nginx >/dev/null 2>&1 || true; \
-	      fi; \
+	      for service in nginx unbound; do \
+	        if [[ " $${optional[*]} " == *" $$service "* ]]; then \
+	          echo "setup: disabling the $$service service, because the tests start their own"; \
+	          "$${root[@]}" systemctl disable --now "$$service" >/dev/null 2>&1 || true; \
+	        fi; \
+	      done; \
 	    fi; \
 	    if [ "$${#missing[@]}" -gt 0 ]; then \
 	      "$${root[@]}" env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "$${missing[@]}" >/dev/null; \
@@ -201,7 +203,7 @@ sim-builds: setup ## Check that an optimised build produces identical histories,
 sim-planted: setup ## Check that the simulator detects every injected bug.
 	$(CARGO) test --locked --workspace $(FEATURES) --test planted
 
-bench: setup client-tools ## Benchmark latency, throughput, many clients, partition recovery and restart. PROFILE=dist, BENCH_ARGS="--runs 3".
+bench: setup client-tools ## Benchmark latency, throughput, many clients, search, partition recovery and restart. PROFILE=dist, BENCH_ARGS="--runs 3".
 	$(CARGO) build --release --locked -p vatra -p chaos-tests
 	$(if $(filter-out release,$(PROFILE)),$(CARGO) build --profile $(PROFILE) --locked -p vatra)
 	@mkdir -p bench-out

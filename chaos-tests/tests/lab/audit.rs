@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use vatra_client::reqwest::Method;
 
 use crate::erasure::vatra;
+use crate::search::look_up;
 
 const SECONDS_MAX: u64 = 45;
 const TAXII: &str = "application/taxii+json;version=2.1";
@@ -115,11 +116,12 @@ fn every_read_path_logs_restricted_records() -> Result<()> {
          /api/ops/collections/alerts/objects/ /api/ops/collections/alerts/manifest/ /api/ops/collections/roster/objects/
          /api/ops/collections/alerts/objects/{report}/versions/ /feeds/misp/manifest.json /feeds/misp/hashes.csv
          /feeds/misp/{event}.json /feeds/cap.atom /feeds/cap/{id}.xml /feeds/csaf/index.txt /feeds/csaf/changes.csv
-         /feeds/csaf/2026/{id}.json /feeds/roster.vcf /api/v1/alerts/{green}"
+         /feeds/csaf/2026/{id}.json /feeds/roster.vcf /feeds/indicators/domain.txt /api/v1/alerts/{green}"
     );
     for path in paths.split_whitespace() {
         assert_eq!(get(&reader, path)?.status, 200, "{path}");
     }
+    look_up(&lab, &reader, "", &["bad.example"])?;
     let headers = [("content-type", "application/json"), ("if-match", "\"old\"")];
     reader.send_with(Method::PATCH, &path, &headers, br#"{"body": "x"}"#.to_vec())?.expect_status(412)?;
     for stream in [reader.follow(Start::First)?, reader.follow_lines(Start::First)?] {
@@ -131,7 +133,8 @@ fn every_read_path_logs_restricted_records() -> Result<()> {
 
     let of = |record: &str| list(&lab, &format!("--actor reader --record {record}"));
     let everywhere = "followStream followStreamLines readTaxiiObjects exportBundle writeSnapshot";
-    let lists = "listAlerts readBoard readDuty readTaxiiManifest readCapFeed readCsafIndex readCsafChanges";
+    let lists = "listAlerts readBoard readDuty readTaxiiManifest readCapFeed readCsafIndex readCsafChanges \
+                 readBlocklist lookUpIndicators";
     let single = "readAlert readAlertHistory readAlertIndicators readAlertReach listClaims readCurrentVersion \
                   readTaxiiVersions readMispManifest readMispHashes readMispEvent readCapMessage readCsafDocument";
     assert_eq!(actions(&of(&id)?), words(&format!("{everywhere} {lists} {single}")));

@@ -17,6 +17,7 @@ use serde_json::json;
 use vatra_client::reqwest::Method;
 use vatra_model::schema::enums::Tlp;
 
+use crate::search::look_up;
 use crate::site_lab::{SECONDS_MAX, SiteLab, alert, has_seen, put_sink};
 
 const NODES: usize = 3;
@@ -25,6 +26,7 @@ const RELAY: usize = 2;
 const FOREIGN: usize = NODES;
 const STEPS: usize = 40;
 const FEEDS: [&str; 4] = ["misp/manifest.json", "cap.atom", "csaf/changes.csv", "roster.vcf"];
+const BLOCKLISTS: [&str; 4] = ["domain.txt", "rpz.zone", "intelmq.json", "excluded.json"];
 
 /// One step of a sequence. A `usize` selects a node, alert, sink or backup, modulo their number.
 #[derive(Clone, Debug)]
@@ -295,7 +297,8 @@ impl Model {
 
     /// Returns everything that `client` can read from its node. `last` is the newest public alert.
     fn read_everything(&self, client: &Client, last: &str) -> anyhow::Result<String> {
-        let lists = "alerts board duty claims contacts status doctor subscriptions inbox".split(' ');
+        let lists =
+            "alerts alerts?text=marker* board duty claims contacts status doctor subscriptions inbox".split(' ');
         let of_alerts = self.alerts.iter().flat_map(|alert| {
             ["", "/history", "/indicators", "/reach"].map(|part| format!("alerts/{}{part}", alert.id))
         });
@@ -303,9 +306,12 @@ impl Model {
             lists.map(str::to_owned).chain(of_alerts).map(|path| format!("/api/v1/{path}")).collect();
         paths.extend(["alerts", "indicators", "responses"].map(|name| format!("/api/ops/collections/{name}/objects/")));
         paths.extend(FEEDS.map(|name| format!("/feeds/{name}")));
+        paths.extend(BLOCKLISTS.map(|name| format!("/feeds/indicators/{name}")));
         let stream = client.follow(Start::First)?;
         stream.wait(SECONDS_MAX, "the last alert", |events| events.iter().any(|event| event.subject == last))?;
         let mut text: String = stream.events().iter().map(|event| event.body.to_string()).collect();
+        let values = Vec::from_iter(self.alerts.iter().map(|alert| format!("{}.example", marker(alert.marker))));
+        text += &look_up(&self.site.lab, client, "", &Vec::from_iter(values.iter().map(String::as_str)))?.to_string();
         for path in paths {
             text += &client.send_with(Method::GET, &path, &[("accept", "*/*")], Vec::new())?.text;
         }

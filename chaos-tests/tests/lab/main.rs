@@ -3,6 +3,7 @@
 mod audit;
 mod automerge_boundary;
 mod bad_input;
+mod blocklists;
 mod chaos;
 mod charter_review;
 mod clients;
@@ -20,6 +21,7 @@ mod founding;
 mod full_disk;
 mod imports;
 mod incarnations;
+mod indicators;
 mod joining;
 mod labels;
 mod large_events;

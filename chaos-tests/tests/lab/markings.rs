@@ -69,7 +69,7 @@ fn listings_and_feeds_carry_label_and_diagnostics_have_no_content() -> Result<()
         (format!("alert show {id}"), "[RED] Mole"),
         (format!("alert show {id} --history"), "TLP:RED\n"),
         (format!("alert indicators {id}"), "TLP:RED\n"),
-        (format!("alert indicators {id} --csv"), ",TLP:RED\n"),
+        (format!("alert indicators {id} --csv"), ",TLP:RED,"),
         (format!("alert indicators {id} --json"), r#""tlp": "red""#),
     ] {
         let output = stdout(&lab, &command)?;

@@ -34,7 +34,7 @@ fn script_command(lab: &Lab, name: &str) -> Option<Command> {
     Some(command)
 }
 
-fn run_script(name: &str) -> anyhow::Result<()> {
+pub(crate) fn run_script(name: &str) -> anyhow::Result<()> {
     let lab = lab()?;
     script_command(&lab, name).map_or(Ok(()), |mut command| run(&mut command).map(drop))
 }

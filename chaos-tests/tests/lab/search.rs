@@ -17,7 +17,7 @@ use crate::site_lab::{SECONDS_MAX, alert};
 const UA: usize = 0;
 const LT: usize = 1;
 
-fn with(mut alert: Value, fields: Value) -> Value {
+pub(crate) fn with(mut alert: Value, fields: Value) -> Value {
     fields.as_object().into_iter().flatten().for_each(|(name, value)| alert[name] = value.clone());
     alert
 }
@@ -37,7 +37,7 @@ fn search(lab: &Lab, client: &Client, text: &str) -> Result<Vec<String>> {
     titles(lab, client, ListParameters { filters: Filters::default().with("text", text), ..Default::default() })
 }
 
-fn look_up(lab: &Lab, client: &Client, filters: &str, values: &[&str]) -> Result<Value> {
+pub(crate) fn look_up(lab: &Lab, client: &Client, filters: &str, values: &[&str]) -> Result<Value> {
     let mut result = Value::Null;
     lab.wait_until(SECONDS_MAX, "the index", || {
         let path = format!("/api/v1/indicators/lookup{filters}");

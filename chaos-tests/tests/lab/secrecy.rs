@@ -20,6 +20,7 @@ use vatra_projection::views::DocumentRow;
 use vatra_store::{OpenOptions, PageLimits, Store};
 
 use crate::sealing::wait_relayed;
+use crate::search::look_up;
 
 /// UA and LT are the ends of a line of six nodes. Between them are their border nodes and the two nodes of PL.
 const UA: usize = 0;
@@ -131,6 +132,9 @@ fn search(tlp: &str, audience: &Value) -> anyhow::Result<BTreeMap<&'static str, 
         {
             search.scan("answers", unauthorised.get(&format!("/api/v1/{path}"))?.text.as_bytes());
         }
+        search.scan("answers", unauthorised.get("/api/v1/alerts?text=m*")?.text.as_bytes());
+        let found = look_up(&lab, &unauthorised, "", &[&format!("{}.example", search.markers[5])])?;
+        search.scan("lookups", found.to_string().as_bytes());
         let stale = [("content-type", "application/json"), ("if-match", "\"0\"")];
         search.scan(
             "errors",
@@ -166,6 +170,6 @@ fn leak_search_finds_unsealed_markers() -> anyhow::Result<()> {
     for location in ["entries", "documents", "bundles", "answers"] {
         assert_eq!(found.get(location).map(BTreeSet::len), Some(20), "{location}: {found:?}");
     }
-    assert!(found.contains_key("files") && found.contains_key("errors"), "{found:?}");
+    assert!(["files", "errors", "lookups"].iter().all(|location| found.contains_key(location)), "{found:?}");
     Ok(())
 }
