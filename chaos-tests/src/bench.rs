@@ -15,6 +15,7 @@ mod members;
 mod outputs;
 mod report;
 mod restart;
+mod search;
 mod throughput;
 
 use std::collections::BTreeMap;
@@ -59,6 +60,10 @@ pub enum Scenario {
     Outputs,
     /// List throughput for restricted alerts, optionally against a baseline binary.
     Lists,
+    /// Search, indicator lookup and feed polls on one node, with the import and indexing that precede them.
+    Search,
+    /// Only the import rate and memory of `search`. This also works with a binary that has no search index.
+    SearchImport,
     /// All benchmarks.
     All,
 }
@@ -78,11 +83,13 @@ pub struct Options {
     pub runs: u32,
     /// Number of alerts for the throughput, restart and outputs benchmarks.
     pub alerts: u64,
+    /// Number of alerts for the search benchmark. Each has five indicators.
+    pub search_alerts: u64,
     /// Path of the JSON report, if one is wanted.
     pub json: Option<PathBuf>,
     /// Parent directory of the labs; `None` uses the system temporary directory.
     pub dir: Option<PathBuf>,
-    /// The binary against which the lists benchmark compares.
+    /// The binary against which the lists and search benchmarks compare.
     pub baseline: Option<PathBuf>,
 }
 
@@ -163,6 +170,10 @@ impl Bench<'_> {
             println!("lists: {} TLP:AMBER and TLP:RED alerts", lists::ALERTS);
             let Options { baseline, dir, .. } = self.options;
             figures.extend(lists::measure(self.corpus, baseline.as_deref(), dir.as_deref())?);
+        }
+        if scenario.includes(Scenario::Search) || scenario == Scenario::SearchImport {
+            println!("search: {} alerts with five indicators each", self.options.search_alerts);
+            figures.extend(search::measure(self.options)?);
         }
         if scenario.includes(Scenario::Heal) {
             println!(

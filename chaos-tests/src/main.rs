@@ -48,13 +48,16 @@ struct BenchArguments {
     /// Number of alerts for the throughput, restart and outputs benchmarks.
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(100..=1_000_000))]
     alerts: u64,
+    /// Number of alerts for the search benchmark. Each has five indicators.
+    #[arg(long, default_value_t = 200_000, value_parser = clap::value_parser!(u64).range(100..=1_000_000))]
+    search_alerts: u64,
     /// Also write the results to this file as JSON.
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
     /// Directory for the nodes' stores (default: the system temporary directory). Its disk affects the results.
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
-    /// Another `vatra` binary, against which the lists benchmark compares this one.
+    /// Another `vatra` binary, against which the lists and search benchmarks compare this one.
     #[arg(long, value_name = "FILE")]
     baseline: Option<PathBuf>,
 }
@@ -84,6 +87,7 @@ fn main() -> ExitCode {
             scenario: arguments.scenario,
             runs: arguments.runs,
             alerts: arguments.alerts,
+            search_alerts: arguments.search_alerts,
             json: arguments.json,
             dir: arguments.dir,
             baseline: arguments.baseline,

@@ -111,6 +111,44 @@ pub enum Figure {
     ListAllLoss,
     /// Time from a console reload until the board shows alerts, with 10,000 alerts stored.
     ConsoleStart,
+    /// Bulk import rate of alerts with indicators, until they are durable.
+    SearchImportRate,
+    /// Ratio of that rate to the rate of the baseline binary.
+    SearchImportRatio,
+    /// Time from the end of that import until the search index is complete.
+    IndexCatchUp,
+    /// Median latency of the cheapest authenticated request, the unit of the search ratios.
+    SearchUnit,
+    /// Median latency of a search for a word that one alert contains.
+    RareWordTime,
+    /// Median latency of a search for an indicator that one alert lists.
+    IndicatorTime,
+    /// Relative latency of the search for a rare word.
+    RareWord,
+    /// Relative latency of the search for an indicator.
+    IndicatorByValue,
+    /// Relative latency of the duty report.
+    Duty,
+    /// Relative latency of a TAXII type filter that matches nothing.
+    TaxiiNoMatch,
+    /// Relative latency of a lookup of 10,000 values, of which half match.
+    Lookup,
+    /// Relative latency of a conditional request for an unchanged blocklist.
+    BlocklistPoll,
+    /// Relative latency of a conditional request for an unchanged MISP manifest.
+    ManifestPoll,
+    /// Time to build and download the list of all domains.
+    BlocklistBuild,
+    /// Peak resident memory until the end of the import.
+    SearchImportMemory,
+    /// Peak resident memory until the search index is complete.
+    IndexMemory,
+    /// Ratio of that memory to the memory of the baseline binary.
+    IndexMemoryRatio,
+    /// Peak resident memory until the end of the searches and lookups.
+    SearchMemory,
+    /// Peak resident memory until the blocklist is built.
+    BlocklistMemory,
 }
 
 /// An inclusive bound that a figure should satisfy.
@@ -245,6 +283,27 @@ impl Figure {
             Figure::ConsoleStart => {
                 ("console", "reload -> board shown, 10,000 alerts", "ms", Some(AtMost(1_000.0)), None)
             }
+            Figure::SearchImportRate => ("search", "import, until durable", "alerts/s", None, None),
+            Figure::SearchImportRatio => ("search", "import rate / baseline", "x", Some(AtLeast(0.85)), None),
+            Figure::IndexCatchUp => ("search", "end of import -> index complete", "s", None, None),
+            Figure::SearchUnit => ("search", "GET /api/v1/me (the unit x)", "ms", None, None),
+            Figure::RareWordTime => ("search", "rare word, p50", "ms", None, None),
+            Figure::IndicatorTime => ("search", "indicator by value, p50", "ms", None, None),
+            Figure::RareWord => ("search", "rare word", "x", Some(AtMost(10.0)), None),
+            Figure::IndicatorByValue => ("search", "indicator by value", "x", Some(AtMost(5.0)), None),
+            Figure::Duty => ("search", "duty report", "x", Some(AtMost(50.0)), None),
+            Figure::TaxiiNoMatch => ("search", "TAXII filter that matches nothing", "x", Some(AtMost(25.0)), None),
+            Figure::Lookup => ("search", "lookup of 10,000 values, half match", "x", Some(AtMost(500.0)), None),
+            Figure::BlocklistPoll => ("search", "unchanged blocklist", "x", Some(AtMost(10.0)), None),
+            Figure::ManifestPoll => ("search", "unchanged MISP manifest", "x", Some(AtMost(10.0)), None),
+            Figure::BlocklistBuild => ("search", "first request for domain.txt", "s", None, None),
+            Figure::SearchImportMemory => ("search", "peak memory after import", "MB", None, None),
+            Figure::IndexMemory => ("search", "peak memory after indexing", "MB", None, None),
+            Figure::IndexMemoryRatio => {
+                ("search", "peak memory after indexing / baseline", "x", Some(AtMost(1.5)), None)
+            }
+            Figure::SearchMemory => ("search", "peak memory after searches", "MB", None, None),
+            Figure::BlocklistMemory => ("search", "peak memory after domain.txt", "MB", None, None),
         };
         FigureSpec { scenario, description, unit, required, goal }
     }

@@ -51,6 +51,7 @@ pub(super) fn write(path: &Path, options: &Options, host: &Host, values: &Sample
     let report = json!({
         "machine": host,
         "alerts": options.alerts,
+        "search_alerts": options.search_alerts,
         "runs": options.runs,
         "figures": figures,
     });

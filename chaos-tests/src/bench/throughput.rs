@@ -18,7 +18,7 @@ const LAST_TENTH_ALERTS_MIN: u64 = 500_000;
 
 /// Timing of a completed bulk request.
 #[derive(Clone, Copy)]
-struct RequestTiming {
+pub(super) struct RequestTiming {
     sent: Instant,
     elapsed: Duration,
     alerts: usize,
@@ -100,7 +100,7 @@ fn requests(corpus: &Corpus, numbers: std::ops::Range<u64>) -> Vec<Vec<u8>> {
     requests
 }
 
-fn send(client: &Client, requests: Vec<Vec<u8>>) -> anyhow::Result<Vec<RequestTiming>> {
+pub(super) fn send(client: &Client, requests: Vec<Vec<u8>>) -> anyhow::Result<Vec<RequestTiming>> {
     let mut timings = Vec::new();
     for lines in requests {
         let sent = lines.iter().filter(|byte| **byte == b'\n').count();
