@@ -283,6 +283,84 @@ def exercise_alerts_are_kept_separate(ua, lt):
     assert not ua.run("return import('/js/state.js').then(state => state.unacknowledgedFlashAlerts().some(alert => alert.exercise))")
 
 
+def indicators_from_paste_to_search(ua, lt):
+    def click(desk, css):
+        desk.find(css)
+        desk.run("document.querySelector(arguments[0]).click()", css)
+
+    def report(value, kind):
+        click(lt, f'[aria-label="Report a sighting: {value}"]')
+        lt.find("dialog[open]", value)
+        lt.run("document.querySelector(arguments[0]).click()", f"dialog [value={kind}]")
+        lt.find("dialog button", "Send").click()
+        lt.gone("dialog[open]")
+
+    def search(text):
+        ua.find("[type=search]").send_keys(Keys.CONTROL, "a", Keys.NULL, text)
+
+    ua.go("#/publish")
+    ua.find("[name=title]").send_keys("Loader campaign")
+    for choice in ("[name=exercise][value='']", "[name=severity][value=minor]", "[name=tlp][value=green]", "[value=energy]"):
+        ua.run("document.querySelector(arguments[0]).click()", choice)
+    ua.find("[name=pasted]").send_keys("hxxps://bad[.]example/a 203.0.113[.]7 10.1.2.3\nok.example 203.0.113.999 CVE-2024-21762")
+    ua.find(".side .hint", "pasted indicators")
+    assert not ua.find("button.send").is_enabled(), "unconfirmed text must not be dropped"
+    ua.find(".paste button", "Preview").click()
+    ua.find(".review tr", "Line 2: 203.0.113.999")
+    click(ua, '[aria-label="Add ok[.]example"]')
+    ua.check_accessibility("the indicator preview")
+    ua.find(".review button", "Add 4 values").click()
+    ua.find("button.send").click()
+    ua.find(".indicators tr", "hxxps://bad[.]example/a")
+    page = ua.run("return location.hash")
+    path = page.replace("#/alert/", "/alerts/")
+    alert = ua.call("GET", path)
+    flags = {item["value"]: item.get("to_ids", True) for item in alert["indicators"]}
+    assert flags == {"https://bad.example/a": True, "203.0.113.7": True, "10.1.2.3": False}, flags
+    assert alert["vulnerabilities"] == ["CVE-2024-21762"]
+
+    # An edit adds to the indicators.
+    ua.go(f"{page}/update")
+    ua.find("[name=pasted]").send_keys("10.1.2.3 second.example")
+    ua.find(".paste button", "Preview").click()
+    ua.find(".review tr", "Already in this alert")
+    ua.find(".review button", "Add 1 value").click()
+    ua.find("button.send").click()
+    ua.find(".indicators h2", "4")
+
+    lt.go(page)
+    lt.find(".indicators h2", "4")
+    lt.call("PUT", f"{path}/response", {"note": "Checking"})
+    report("203[.]0[.]113[.]7", "seen")
+    report("second[.]example", "false-positive")
+    ua.find(".indicators tr", "LT: False positive")
+    ua.find(".indicators tr", "LT: Seen ×1")
+    ua.find(".responses tr", "Checking\n1 sighting")
+    ua.check_accessibility("the indicator table")
+
+    # The table loads every page, but renders only one.
+    ua.call("PATCH", path, {"indicators": {"add": [{"value": f"host{number}.example"} for number in range(1200)]}})
+    ua.find(".indicators .pager", "1–50 of 1,204")
+    assert ua.run("return document.querySelectorAll('.indicators tbody tr').length") == 50
+    ua.find("[name=filter]").send_keys("113[.]7")
+    ua.find(".indicators h2", "1 of 1,204")
+    click(ua, '[aria-label="Search: 203[.]0[.]113[.]7"]')
+    ua.find(".lookup tbody tr", "203[.]0[.]113[.]7 UA LT")
+    ua.find("tr[data-id]", "Loader campaign")
+
+    ua.call("POST", f"{path}/resolve", {})
+    search("second[.]example, 203.0.113.7 198.51.100.1")
+    ua.find(".lookup", "2 of 3 values")
+    ua.find(".lookup tbody tr", "–\nFalse positive at LT")
+    ua.find("tr.ended", "Resolved")
+    ua.check_accessibility("search results")
+    for text in ("loader camp", alert["id"], alert["code"]):
+        search(text)
+        ua.find("tr.ended", "Loader campaign")
+    search(Keys.BACKSPACE)
+    ua.gone("tr.ended")
+
+
 def every_view_is_accessible(ua):
     for theme in ("dark", "light"):
         ua.command("Emulation.setEmulatedMedia", features=[{"name": "prefers-color-scheme", "value": theme}])
@@ -305,6 +383,7 @@ try:
     sealed_alert_shows_its_recipients(ua, lt)
     forbidden_label_changes_are_not_offered(ua, lt)
     exercise_alerts_are_kept_separate(ua, lt)
+    indicators_from_paste_to_search(ua, lt)
     every_view_is_accessible(ua)
     for desk in (ua, lt):
         # Fail on script errors, missing messages and CSP violations. Ignore the browser's own log of 4xx responses.

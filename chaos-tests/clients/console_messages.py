@@ -29,6 +29,7 @@ ENUM_GROUPS = {
     "ROLES": "role",
     "SECTORS": "sector",
     "SEVERITIES": "severity",
+    "SIGHTING_KINDS": "sightingKind",
     "TLP_LEVELS": "tlpDescription",
     "URGENCIES": "urgency",
 }

@@ -123,6 +123,21 @@ declare global {
   type Duty = ReturnType<typeof import('../console/js/state.js').onDuty>;
   type AlertText = ReturnType<typeof import('../console/js/language.js').textOf>;
 
+  type SearchQuery = Record<'text' | 'sector' | 'owner', string>;
+
+  interface SearchResult {
+    /** IDs of the matching alerts. */
+    ids: Set<string>;
+    /** The matching alerts that are no longer active, and therefore not in the client state. */
+    ended: Map<string, Alert>;
+    /** The values that were looked up. */
+    values: string[];
+    lookup: Api<'LookupResult'> | null;
+    /** Whether more alerts match than were fetched. */
+    isPartial: boolean;
+    isBehind: boolean;
+  }
+
   // Forms
 
   type Filled<Field extends keyof Api<'AlertDraft'>> = { [F in Field]-?: NonNullable<Api<'AlertDraft'>[F]> };
@@ -142,7 +157,16 @@ declare global {
     /** The idempotency key and the body of the last attempt to publish. */
     key: string;
     sent: Api<'AlertDraft'> | null;
+    /** Pasted text whose indicators have not been confirmed. */
+    pasted: string;
+    /** The confirmed indicators, which are added to those that the alert already has. */
+    indicators: ConfirmedIndicator[];
   }
+
+  type ConfirmedIndicator = Required<Pick<Api<'Indicator'>, 'type' | 'value' | 'to_ids'>>;
+
+  /** A row in the preview of pasted text. */
+  type ReviewRow = Api<'ExtractedIndicator'> & { isKnown: boolean; isSelected: boolean; isContext: boolean };
 
   /** The fields of `Values` whose type is `Value`. */
   type FieldOf<Values, Value> = { [F in keyof Values]: Values[F] extends Value ? F : never }[keyof Values] & string;

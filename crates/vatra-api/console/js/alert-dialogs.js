@@ -1,14 +1,16 @@
-// Dialogs for responding to an alert (`a`, then one more key), and for resolving or withdrawing it.
+// Dialogs for responding to an alert (`a`, then one more key), reporting a sighting, and resolving or withdrawing it.
 
 import { currentUser, isUnacknowledged, nameOf, ownMember, readOnlyReason } from './state.js';
 import { h, kbd, separated, setChildren } from './dom.js';
 import { isStaleWrite, messageOf, request } from './api.js';
 import { errorLine, openDialog } from './dialog.js';
-import { ASSESSMENTS } from './enums.js';
-import { rich, t } from './i18n.js';
+import { newKey } from './draft.js';
+import { ASSESSMENTS, SIGHTING_KINDS } from './enums.js';
+import { label, rich, t } from './i18n.js';
 import { statusIcon, statusLabel } from './icons.js';
+import { currentSightings, defangedValue, sightingKind } from './indicators.js';
 import { textOf } from './language.js';
-import { formatTime } from './time.js';
+import { formatTime, now } from './time.js';
 import { toast } from './toast.js';
 
 /**
@@ -128,6 +130,82 @@ export function openResponseDialog(alert, onClose) {
       respond(assessment);
     }
   });
+}
+
+/**
+ * Opens the dialog that adds a sighting of `indicator` to this member's response.
+ * @param {Alert} alert
+ * @param {Api<'Indicator'>} indicator
+ */
+export function openSightingDialog(alert, indicator) {
+  const [key, openedAt] = [newKey(), new Date(now()).toISOString()];
+  const problem = errorLine();
+  let [kind] = SIGHTING_KINDS;
+  const count = h('input', { id: 'count', type: 'number', min: 1, max: 999999999, value: 1, required: true });
+  const earlier = currentSightings(alert.responses[ownMember()]).filter(item => item.of === indicator.iid);
+  const replaces = h(
+    'select',
+    { 'aria-label': t('sighting.earlier'), hidden: !earlier.length },
+    h('option', { value: '' }, t('sighting.keep')),
+    earlier.map(item =>
+      h(
+        'option',
+        { value: item.id },
+        t('sighting.replace', { kind: label('sightingKind', sightingKind(item)), time: formatTime(item.last_seen) }),
+      ),
+    ),
+  );
+  /** @param {Api<'SightingKind'>} value */
+  const choice = value => {
+    const onchange = () => {
+      kind = value;
+      count.disabled = kind === 'not-seen';
+    };
+    return h(
+      'label',
+      h('input', { type: 'radio', name: 'kind', value, checked: value === kind, onchange }),
+      label('sightingKind', value),
+    );
+  };
+  /** @param {Event} event */
+  const onSubmit = event => {
+    event.preventDefault();
+    const number = count.disabled ? 0 : count.valueAsNumber;
+    // A retry has the same ID, so it counts once. Sightings are immutable, so different input needs another ID.
+    const id = [key, kind, number, replaces.selectedIndex].join('-');
+    const sighting = {
+      id,
+      of: indicator.iid,
+      kind,
+      count: number,
+      last_seen: openedAt,
+      replaces: replaces.value || undefined,
+    };
+    submit(dialog, problem, async () => {
+      await sendResponse(alert.id, { sightings: [sighting] });
+      toast(t('response.sent'));
+    });
+  };
+  const dialog = openDialog(
+    { class: alert.exercise ? 'prompt sighting exercise' : 'prompt sighting', 'aria-labelledby': 'sighting-title' },
+    h(
+      'form',
+      { onsubmit: onSubmit },
+      h('p', { id: 'sighting-title' }, h('b', t('sighting.report')), ' ', h('code', defangedValue(indicator))),
+      h('div', { class: 'choice', role: 'radiogroup', 'aria-label': t('sighting.result') }, SIGHTING_KINDS.map(choice)),
+      h(
+        'p',
+        { class: 'reason' },
+        h('label', { for: 'count' }, t('sighting.count')),
+        count,
+        replaces,
+        h('button', { class: 'primary' }, t('response.send')),
+        h('button', { type: 'button', onclick: () => dialog.close() }, t('common.back')),
+      ),
+      problem,
+      h('p', { class: 'hint' }, rich('response.hint', { key: kbd('Esc') })),
+    ),
+  );
 }
 
 /**

@@ -190,12 +190,10 @@ export function historySection(items) {
 }
 
 /**
- * Renders the remaining fields. `indicators` are those loaded so far, and `loadAll` fetches the rest.
+ * Renders the remaining fields.
  * @param {Alert} alert
- * @param {Api<'Indicator'>[]} indicators
- * @param {() => void} loadAll
  */
-export function detailsSection(alert, indicators, loadAll) {
+export function detailsSection(alert) {
   /**
    * @param {string} name
    * @param {Child} value
@@ -216,14 +214,6 @@ export function detailsSection(alert, indicators, loadAll) {
   const alertLinks = ids => lines(ids, id => h('a', { class: 'link', href: `#/alert/${id}` }, id));
   /** @param {Api<'Attachment'>} attachment */
   const attachment = ({ name, size }) => t('details.attachment', { name, megabytes: Math.round(size / 1e5) / 10 });
-  const remaining = alert.indicators_total - indicators.length;
-  /** @type {HTMLElement[]} */
-  const indicatorLines = lines(indicators, item => [
-    h('code', item.value ?? item.pattern),
-    h('small', ` ${item.type}`),
-  ]);
-  if (remaining > 0)
-    indicatorLines.push(h('button', { onclick: loadAll }, t('details.showMore', { count: remaining })));
   return h(
     'section',
     h('h2', t('details.title')),
@@ -255,7 +245,6 @@ export function detailsSection(alert, indicators, loadAll) {
       detail(t('field.related'), alertLinks(alert.related)),
       detail(t('field.external_id'), alert.external_id),
       detail(t('field.vulnerabilities'), joined(alert.vulnerabilities)),
-      detail(t('field.indicators'), indicatorLines),
       detail(t('field.attachments'), lines(alert.attachments, attachment)),
       detail(
         t('field.references'),

@@ -1,4 +1,4 @@
-// The alert page: instructions, member responses, conflicts and history.
+// The alert page: instructions, indicators, member responses, conflicts and history.
 
 import state, {
   bySeverityAndAge,
@@ -18,6 +18,7 @@ import { ApiError, NetworkError, fetchAll, isStaleWrite, messageOf, request } fr
 import { conflictsSection } from './conflicts.js';
 import { formatList, label, rich, t } from './i18n.js';
 import { displayStatus, statusBadge, tlpText } from './icons.js';
+import { indicatorTable } from './indicator-table.js';
 import { textOf } from './language.js';
 import { loadClaims } from './live-updates.js';
 import { externalTitle } from './marking.js';
@@ -41,8 +42,6 @@ export function openAlert(main, id) {
   let reach = null;
   /** @type {Api<'HistoryItem'>[]} */
   let history = [];
-  /** @type {Api<'Indicator'>[] | null} */
-  let indicators = null;
   /**
    * Members that received the superseded alert but are not recipients of this one.
    * @type {string[]}
@@ -60,6 +59,7 @@ export function openAlert(main, id) {
 
   const top = h('div');
   const content = h('div');
+  const indicators = indicatorTable(() => required(alert));
   const ownStatus = h('div');
   const detailsForm = responseForm(id, () => alert);
   const sidebar = h('div');
@@ -70,7 +70,7 @@ export function openAlert(main, id) {
     h(
       'div',
       { class: 'columns' },
-      content,
+      h('div', content, indicators.element),
       h(
         'aside',
         h('section', { class: 'own-response', id: 'own-response', tabindex: -1 }, ownStatus, detailsForm),
@@ -169,14 +169,10 @@ export function openAlert(main, id) {
       text.body && h('section', { class: 'prose', lang: text.lang }, markdown(text.body)),
       responseTable(alert, reach, memberOrder),
     );
+    indicators.update(etag);
     patch(ownStatus, h('h2', nameOf(ownMember())), ownResponse(alert));
     detailsForm.hidden = readOnlyReason(alert) !== null;
-    patch(
-      sidebar,
-      deliverySection(alert, reach),
-      historySection(history),
-      detailsSection(alert, indicators ?? alert.indicators ?? [], loadAllIndicators),
-    );
+    patch(sidebar, deliverySection(alert, reach), historySection(history), detailsSection(alert));
   }
 
   /** @param {Alert} alert */
@@ -220,11 +216,6 @@ export function openAlert(main, id) {
       toast(isStaleWrite(error) ? t('conflicts.stale') : messageOf(error));
     }
     load();
-  }
-
-  async function loadAllIndicators() {
-    indicators = await fetchAll('/alerts/{id}/indicators', { id });
-    render();
   }
 
   /**

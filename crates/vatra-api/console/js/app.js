@@ -6,6 +6,7 @@ import { alarmState, openAlarmSettings, raiseAlarm, remind, resumeAudioOnInput }
 import { openAlert } from './alert.js';
 import { NetworkError, messageOf } from './api.js';
 import { openBoard } from './board.js';
+import { clearFilters, searchBoard } from './filters.js';
 import { openForm } from './form.js';
 import { openHelp } from './help.js';
 import { label, rich, t } from './i18n.js';
@@ -48,7 +49,7 @@ const search = h('input', {
   'aria-label': t('app.searchLabel'),
   autocomplete: 'off',
   spellcheck: 'false',
-  oninput: () => view?.search?.(search.value),
+  oninput: () => (view?.search ?? searchBoard)(search.value),
 });
 
 /**
@@ -150,7 +151,8 @@ function route() {
   main.className = '';
   main.scrollTop = 0;
   // Move the focus, so that screen readers continue from the new view instead of a removed link.
-  main.focus({ preventScroll: true });
+  const isTyping = document.activeElement === search;
+  if (!isTyping) main.focus({ preventScroll: true });
   view = openView(main, required(location.hash.match(pattern))[1], search);
   search.value = view.searchText ?? '';
   updateTitle();
@@ -158,13 +160,14 @@ function route() {
     if (view.tab === link.getAttribute('href')) link.setAttribute('aria-current', 'page');
     else link.removeAttribute('aria-current');
   }
-  view.focus?.();
+  if (!isTyping) view.focus?.();
 }
 
 /** @param {string} [problem] */
 function renderLogin(problem) {
   view?.close?.();
   view = null;
+  clearFilters();
   document.querySelector('dialog')?.close();
   document.title = t('login.pageTitle');
   document.body.classList.remove('offline');

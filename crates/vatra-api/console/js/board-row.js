@@ -105,9 +105,10 @@ function tags(alert, isForeign) {
  * @param {string[]} columns
  * @param {boolean} isWide
  * @param {boolean} isNew
+ * @param {Alert} [ended] The alert, if it is a search result that is no longer active.
  */
-export function alertRow(id, columns, isWide, isNew) {
-  const alert = state.alerts.get(id);
+export function alertRow(id, columns, isWide, isNew, ended) {
+  const alert = ended ?? state.alerts.get(id);
   // The alert ended while the user was interacting with the list. Keep a placeholder so that no row moves.
   if (!alert) {
     return h(
@@ -124,9 +125,10 @@ export function alertRow(id, columns, isWide, isNew) {
   const text = textOf(alert);
   const prefix = t('board.rowLabel', { severity: label('severity', alert.severity), member: nameOf(alert.owner) });
   const categories = [label('kind', alert.kind), ...alert.sectors.map(sector => label('sector', sector))];
+  const status = label('alertStatus', alert.status === 'active' ? 'expired' : alert.status);
   return h(
     'tr',
-    { 'data-id': id, class: alert.exercise ? `${alert.severity} exercise` : alert.severity },
+    { 'data-id': id, class: `${ended ? 'ended' : alert.severity}${alert.exercise ? ' exercise' : ''}` },
     h(
       'td',
       { class: 'age' },
@@ -143,10 +145,18 @@ export function alertRow(id, columns, isWide, isNew) {
         h('span', { class: 'owner', 'aria-hidden': 'true' }, alert.owner),
         h('bdi', { lang: text.lang }, text.title),
       ),
-      h('small', categories.join(' · '), tags(alert, text.isForeign), h('span', { class: 'code' }, alert.code)),
+      h(
+        'small',
+        categories.join(' · '),
+        ended?.exercise && h('b', { class: 'tag' }, t('form.exercise', { name: ended.exercise.name })),
+        tags(alert, text.isForeign),
+        h('span', { class: 'code' }, alert.code),
+      ),
     ),
     isWide && latestResponseCell(alert),
-    columns.map(member => statusCell(alert, member)),
+    ended
+      ? h('td', { class: 'cell', colspan: columns.length }, h('b', status))
+      : columns.map(member => statusCell(alert, member)),
   );
 }
 

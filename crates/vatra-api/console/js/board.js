@@ -1,4 +1,4 @@
-// The board: active alerts by severity and age, with their status at each member.
+// The board: active alerts by severity and age, with their status at each member. A search also lists ended alerts.
 
 import state, {
   bySeverityAndAge,
@@ -20,8 +20,10 @@ import { clearFilters, filters, isFiltered, matches, toolbar } from './filters.j
 import { formatNumber, label, t } from './i18n.js';
 import { MEMBER_STATUSES, severityIcon, statusIcon, statusLabel } from './icons.js';
 import { textOf } from './language.js';
+import { liveSearch } from './search.js';
+import { searchSummary } from './search-summary.js';
 import { formatTime, now } from './time.js';
-import { announce } from './toast.js';
+import { announce, toast } from './toast.js';
 import { virtualTable } from './virtual-table.js';
 
 /** Delay before new alerts are inserted, once the pointer and the focus have left the list. */
@@ -77,11 +79,20 @@ export function openBoard(main, _, search) {
   const widths = h('colgroup');
   const list = virtualTable(scroll, widths, head);
   const tools = toolbar(arrivals, render);
+  const summary = searchSummary();
+  const found = liveSearch(isRepeat => {
+    // A repeated search must not move the rows under the pointer.
+    if (isRepeat && isInteracting() && !list.table.hidden && found.result) return;
+    render();
+    refreshRows();
+    if (!isRepeat && found.result) announce(t('search.found', { count: ids().length }));
+  });
+  const isSearching = () => filters.text.trim() !== '';
   const board = h(
     'section',
     { class: 'board', 'data-label': 'green' },
     h('h1', { class: 'sr' }, t('board.title')),
-    tools.element,
+    h('div', tools.element, summary.element),
     scroll,
     readout,
   );
@@ -143,34 +154,53 @@ export function openBoard(main, _, search) {
   }
 
   /** @param {string} id */
-  const buildRow = id => alertRow(id, columns, wide.matches, recent.has(id));
+  const buildRow = id => alertRow(id, columns, wide.matches, recent.has(id), found.result?.ended.get(id));
   /** @param {HTMLElement} row */
   const markRow = row => {
     row.classList.toggle('current', row.dataset.id === current);
     return row;
   };
   /**
+   * @param {string} className
+   * @param {Child} title
+   * @param {number} count
+   */
+  const headingRow = (className, title, count) =>
+    h(
+      'tr',
+      { class: className },
+      h(
+        'th',
+        { colspan: columns.length + (wide.matches ? 3 : 2), scope: 'colgroup' },
+        title,
+        h('i', formatNumber(count)),
+      ),
+    );
+  /**
    * @param {Alert[]} alerts
    * @param {number} count
    */
   const groupRow = ([{ severity, exercise }], count) =>
-    h(
-      'tr',
-      { class: exercise ? 'group exercise' : 'group' },
-      h(
-        'th',
-        { colspan: columns.length + (wide.matches ? 3 : 2), scope: 'colgroup' },
-        exercise
-          ? h('span', t('board.exerciseGroup', { name: exercise.name }))
-          : [severityIcon(severity), h('span', label('severity', severity))],
-        h('i', formatNumber(count)),
-      ),
-    );
+    exercise
+      ? headingRow('group exercise', h('span', t('board.exerciseGroup', { name: exercise.name })), count)
+      : headingRow('group', [severityIcon(severity), h('span', label('severity', severity))], count);
 
   const insertedAlerts = () => [...state.alerts.values()].filter(alert => !deferred.has(alert.id));
 
-  function tableRows() {
-    const alerts = insertedAlerts().filter(matches).sort(bySeverityAndAge);
+  /** @param {Alert} alert */
+  const tableRow = ({ id }) => ({ id, height: ROW_REM, build: () => markRow(buildRow(id)) });
+
+  function endedRows() {
+    const alerts = [...(found.result?.ended.values() ?? [])].filter(matches);
+    if (!alerts.length) return [];
+    const build = () => headingRow('group', h('span', t('search.ended')), alerts.length);
+    return [{ id: `ended ${alerts.length}`, height: GROUP_REM, build }, ...alerts.map(tableRow)];
+  }
+
+  function activeRows() {
+    /** @param {Alert} alert */
+    const isFound = ({ id }) => !isSearching() || (found.result?.ids.has(id) && !found.result.ended.has(id));
+    const alerts = insertedAlerts().filter(isFound).filter(matches).sort(bySeverityAndAge);
     /** @param {Alert} alert */
     const groupOf = alert => alert.exercise?.name ?? alert.severity;
     return [...new Set([...SEVERITIES, ...alerts.map(groupOf)])].flatMap(name => {
@@ -178,14 +208,16 @@ export function openBoard(main, _, search) {
       if (!group.length) return [];
       // The count is part of the ID, so that the heading is rebuilt when the count changes.
       const title = { id: `${name} ${group.length}`, height: GROUP_REM, build: () => groupRow(group, group.length) };
-      return [title, ...group.map(({ id }) => ({ id, height: ROW_REM, build: () => markRow(buildRow(id)) }))];
+      return [title, ...group.map(tableRow)];
     });
   }
 
   /** Filters, sorts and renders the whole list. */
   function render() {
     renderHead();
-    list.setRows(tableRows());
+    found.setQuery(filters);
+    summary.render(found);
+    list.setRows([...activeRows(), ...endedRows()]);
     list.table.hidden = list.rows().length === 0;
     patch(empty, emptyState());
     tools.render(insertedAlerts());
@@ -199,7 +231,13 @@ export function openBoard(main, _, search) {
       search.value = '';
       render();
     };
-    if (isFiltered()) return [h('p', t('board.noMatches')), h('button', { onclick: showAll }, t('board.clearFilters'))];
+    if (found.error) return null;
+    if (isSearching() && (!found.result || found.result.isBehind)) return h('p', t('search.searching'));
+    if (isFiltered())
+      return [
+        h('p', isSearching() ? t('search.noMatches') : t('board.noMatches')),
+        h('button', { onclick: showAll }, t('board.clearFilters')),
+      ];
     return [h('p', t('board.empty')), h('p', t('board.upToDate', { time: formatTime(now()) }))];
   }
 
@@ -282,6 +320,7 @@ export function openBoard(main, _, search) {
     for (const id of changes.arrived) deferred.add(id);
     for (const id of deferred) if (!state.alerts.has(id)) deferred.delete(id);
     announceArrivals([...changes.arrived]);
+    if (changes.alerts.size || changes.arrived.size || changes.isReloaded) found.refresh();
     const before = connectivity;
     connectivity = connectivityKey();
     refreshRows(connectivity === before && !changes.isReloaded ? changes.alerts : undefined);
@@ -317,6 +356,8 @@ export function openBoard(main, _, search) {
 
   /** Opens the response dialog for the selected alert, or else for the first unacknowledged one. */
   function respond() {
+    // Otherwise the dialog would open for another alert than the selected one.
+    if (found.result?.ended.has(current ?? '')) return toast(t('board.inactive'));
     const alerts = ids().flatMap(id => state.alerts.get(id) ?? []);
     openResponseDialog(state.alerts.get(current ?? '') ?? alerts.find(isUnacknowledged) ?? alerts[0], focusCurrent);
   }
@@ -383,7 +424,7 @@ export function openBoard(main, _, search) {
     },
     searchText: filters.text,
     search: text => {
-      filters.text = text.trim().toLowerCase();
+      filters.text = text;
       render();
     },
     update,
@@ -392,6 +433,7 @@ export function openBoard(main, _, search) {
     close: () => {
       clearTimeout(insertTimer);
       wide.removeEventListener('change', onWidthChange);
+      found.setQuery(null);
       list.close();
     },
   };

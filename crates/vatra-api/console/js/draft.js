@@ -55,9 +55,10 @@ const valuesOf = alert =>
  */
 export function openDraft(id, alert, etag) {
   const saved = /** @type {Draft | null} */ (loadItem(storageKey(id)));
-  if (saved) return saved;
+  const additions = { pasted: '', indicators: [] };
+  if (saved) return { ...additions, ...saved };
   const base = alert ? valuesOf(alert) : structuredClone(FIELDS);
-  return { id, etag, base, values: structuredClone(base), key: '', sent: null };
+  return { id, etag, base, values: structuredClone(base), key: '', sent: null, ...additions };
 }
 
 /**
@@ -65,7 +66,7 @@ export function openDraft(id, alert, etag) {
  * @param {Draft} draft
  */
 export function saveDraft(draft) {
-  if (isSame(draft.values, draft.base)) removeItem(storageKey(draft.id));
+  if (isSame(draft.values, draft.base) && !draft.pasted && !draft.indicators.length) removeItem(storageKey(draft.id));
   else saveItem(storageKey(draft.id), draft);
 }
 
@@ -77,18 +78,49 @@ export const discardDraft = id => removeItem(storageKey(id));
 /**
  * Returns the changed fields as a merge patch, in which `null` clears a field.
  * @param {Draft} draft
- * @returns {Pick<Api<'AlertPatch'>, Exclude<keyof FormValues, 'kind' | 'audience' | 'exercise'>>}
+ * @returns {Pick<Api<'AlertPatch'>, Exclude<keyof FormValues, 'kind' | 'audience' | 'exercise'> | 'indicators'>}
  */
-export const changesOf = ({ base, values }) =>
-  Object.fromEntries(
+export const changesOf = ({ base, values, indicators }) => ({
+  ...Object.fromEntries(
     FIELD_NAMES.filter(field => !isSame(values[field], base[field])).map(field => [
       field,
       values[field] === '' ? null : values[field],
     ]),
-  );
+  ),
+  ...(indicators.length > 0 && { indicators: { add: indicators } }),
+});
 
-/** Generates an idempotency key. `crypto.randomUUID` is not available outside a secure context. */
-const newKey = () => Array.from(crypto.getRandomValues(new Uint32Array(4)), part => part.toString(16)).join('-');
+/**
+ * Returns the rows of a preview. A value with a warning starts as context. A value in `existing` is not added again,
+ * because that would overwrite its comment and validity.
+ * @param {Api<'ExtractedIndicator'>[]} extracted
+ * @param {{ value?: string }[]} existing
+ * @returns {ReviewRow[]}
+ */
+export function reviewRows(extracted, existing) {
+  const known = new Set(existing.map(item => item.value));
+  return extracted.map(item => {
+    const isKnown = known.has(item.value);
+    return { ...item, isKnown, isSelected: !isKnown, isContext: Boolean(item.warning) };
+  });
+}
+
+/**
+ * Adds the selected rows of a preview and its CVE IDs to the draft.
+ * @param {Draft} draft
+ * @param {ReviewRow[]} rows
+ * @param {string[]} vulnerabilities
+ */
+export function confirmPaste(draft, rows, vulnerabilities) {
+  const added = rows
+    .filter(row => row.isSelected)
+    .map(({ type, value, isContext }) => ({ type, value, to_ids: !isContext }));
+  draft.indicators = [...draft.indicators, ...added];
+  draft.values.vulnerabilities = [...new Set([...draft.values.vulnerabilities, ...vulnerabilities])];
+}
+
+/** Generates a unique key. `crypto.randomUUID` is not available outside a secure context. */
+export const newKey = () => Array.from(crypto.getRandomValues(new Uint32Array(4)), part => part.toString(16)).join('-');
 
 /**
  * Returns the request body and its idempotency key. The key changes only when the body changes.
@@ -98,6 +130,7 @@ export function publishRequest(draft) {
   const filled = Object.entries(draft.values).filter(([, value]) => value !== null && value.length > 0);
   // The form has checked that the required fields are filled in.
   const body = /** @type {Api<'AlertDraft'>} */ (/** @type {Partial<FormValues>} */ (Object.fromEntries(filled)));
+  if (draft.indicators.length) body.indicators = draft.indicators;
   if (body.exercise) delete body.audience;
   if (!isSame(body, draft.sent)) Object.assign(draft, { sent: body, key: newKey() });
   saveDraft(draft);

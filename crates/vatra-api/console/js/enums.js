@@ -48,4 +48,6 @@ export const ACTIONS = ['acknowledge-by', 'report-sightings', 'patch', 'isolate'
 export const OUTLOOKS = ['improving', 'stable', 'worsening'];
 /** @type {Api<'Assistance'>[]} */
 export const ASSISTANCE = ['requested', 'offered', 'none'];
+/** @type {Api<'SightingKind'>[]} */
+export const SIGHTING_KINDS = ['seen', 'true-positive', 'false-positive', 'not-seen'];
 export const ROLES = ['subscriber', 'contributor', 'operator', 'admin'];

@@ -4,7 +4,6 @@ import { isUnacknowledged, members, nameOf, readOnlyReason } from './state.js';
 import { h, kbd, patch } from './dom.js';
 import { SECTORS } from './enums.js';
 import { formatNumber, label, t } from './i18n.js';
-import { textOf } from './language.js';
 
 /**
  * @template {keyof Api<'ResponseView'>} Field
@@ -30,26 +29,23 @@ export const isFiltered = () =>
   Object.entries(DEFAULTS).some(([name, value]) => filters[/** @type {keyof typeof DEFAULTS} */ (name)] !== value);
 export const clearFilters = () => Object.assign(filters, DEFAULTS);
 
-/** @param {Alert} alert */
+/**
+ * Opens the board with the results for `text`.
+ * @param {string} text
+ */
+export function searchBoard(text) {
+  Object.assign(filters, DEFAULTS, { text });
+  location.hash = '#/board';
+}
+
+/**
+ * Applies the toolbar's filters. The node matches the search text.
+ * @param {Alert} alert
+ */
 export function matches(alert) {
   if (!QUICK_FILTERS[filters.quick][1](alert)) return false;
   if (filters.sector && !alert.sectors.some(sector => sector === filters.sector)) return false;
-  if (filters.owner && alert.owner !== filters.owner) return false;
-  if (!filters.text) return true;
-  const texts = [
-    alert.title,
-    textOf(alert).title,
-    alert.code,
-    alert.owner,
-    nameOf(alert.owner),
-    alert.kind,
-    label('kind', alert.kind),
-    ...alert.sectors,
-    ...alert.sectors.map(sector => label('sector', sector)),
-    alert.body,
-    alert.external_id,
-  ];
-  return texts.join(' ').toLowerCase().includes(filters.text);
+  return !filters.owner || alert.owner === filters.owner;
 }
 
 /**

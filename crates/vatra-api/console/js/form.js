@@ -1,7 +1,7 @@
 // The form for publishing or editing an alert, with a preview of its recipients.
 
 import state, { exercises, mayAddress, ownMember, readOnlyReason } from './state.js';
-import { h, kbd, patch, setChildren } from './dom.js';
+import { h, kbd, patch, required, setChildren } from './dom.js';
 import { ApiError, NetworkError, messageOf, request } from './api.js';
 import { errorLine } from './dialog.js';
 import { changesOf, discardDraft, hasDraft, openDraft, publishRequest, rebase, saveDraft } from './draft.js';
@@ -9,6 +9,7 @@ import { ACTIONS, CERTAINTIES, KINDS, SECTORS, SEVERITIES, URGENCIES, strictestT
 import { VALUE_LABELS, controls, fieldValueLabel, showFieldError } from './fields.js';
 import { label, rich, t } from './i18n.js';
 import { severityIcon, tlpBadge } from './icons.js';
+import { indicatorField } from './indicator-paste.js';
 import {
   allowedTlpLevels,
   audienceOptions,
@@ -127,6 +128,15 @@ function renderForm(main, draft, onDiscard, onConflict) {
     saveDraft(draft);
     preview();
   });
+  const vulnerabilities = list('vulnerabilities', t('field.vulnerabilities'), t('form.vulnerabilitiesExample'));
+  const indicators = indicatorField(draft, () => {
+    // A confirmed preview can add CVE IDs.
+    const input = required(vulnerabilities.querySelector('input'));
+    input.value = values.vulnerabilities.join(', ');
+    if (input.value) required(input.closest('details')).open = true;
+    saveDraft(draft);
+    preview();
+  });
   const banner = h('div');
   const audienceRow = !id && checkboxes('audience', t('field.audience'), audienceOptions(), String);
   /** Returns the values with the effective audience. An exercise alert goes to all members of the exercise. */
@@ -168,6 +178,7 @@ function renderForm(main, draft, onDiscard, onConflict) {
       checkboxes('sectors', t('field.sectors'), SECTORS, VALUE_LABELS.sectors),
       textArea('instruction', t('field.instruction'), 2),
       textArea('body', t('field.body'), 9),
+      indicators,
       checkboxes('actions', t('field.actions'), ACTIONS, VALUE_LABELS.actions),
       h(
         'details',
@@ -176,7 +187,7 @@ function renderForm(main, draft, onDiscard, onConflict) {
         radios('urgency', t('field.urgency'), URGENCIES, VALUE_LABELS.urgency),
         radios('certainty', t('field.certainty'), CERTAINTIES, VALUE_LABELS.certainty),
         list('countries', t('field.countries'), t('form.countriesExample'), code => code.toUpperCase()),
-        list('vulnerabilities', t('field.vulnerabilities'), t('form.vulnerabilitiesExample')),
+        vulnerabilities,
         text('lang', t('field.lang'), { placeholder: t('form.languageExample') }),
         time('expires', t('form.expiresUtc')),
       ),
@@ -199,6 +210,7 @@ function renderForm(main, draft, onDiscard, onConflict) {
       return values.exercise ? t('error.audienceForbidden') : t('form.recipientsRequired');
     }
     if (!values.sectors.length) return t('form.sectorRequired');
+    if (draft.pasted.trim()) return t('paste.unconfirmed');
     if (id && !Object.keys(changesOf(draft)).length) return t('form.noChanges');
     return null;
   }

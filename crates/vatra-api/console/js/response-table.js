@@ -4,6 +4,7 @@ import state, { isObserver, isUnreachable, marksOf, members, nameOf, progressOf,
 import { h } from './dom.js';
 import { label, t } from './i18n.js';
 import { displayStatus, statusBadge } from './icons.js';
+import { positiveCount } from './indicators.js';
 import { formatTime } from './time.js';
 
 /**
@@ -34,7 +35,7 @@ export function assistanceLabel({ assistance, assistance_text: text }) {
 /** @param {Api<'ResponseView'>} response */
 function responseDetails(response) {
   const assistance = assistanceLabel(response);
-  const sightings = (response.sightings ?? []).reduce((sum, item) => sum + (item.count ?? 1), 0);
+  const sightings = positiveCount(response);
   const advisories = (response.advisories ?? []).map(({ title, url }) =>
     title ? t('responses.titledAdvisory', { title, url }) : t('responses.advisory', { url }),
   );

@@ -1,0 +1,103 @@
+import assert from 'node:assert/strict';
+import { beforeEach, test } from 'node:test';
+import { addAlert, minutesAgo, signIn } from './fixtures.js';
+import { changesOf, confirmPaste, openDraft, publishRequest, reviewRows, saveDraft } from '../../console/js/draft.js';
+import {
+  defangedValue,
+  filterIndicators,
+  positiveCount,
+  sightingTotals,
+  toCsv,
+  toList,
+  usageOf,
+} from '../../console/js/indicators.js';
+
+const active = fields => addAlert('a', { status: 'active', ...fields });
+const domain = { type: 'domain', value: 'bad.example' };
+
+beforeEach(signIn);
+
+test('network values are defanged, and file names are not', () => {
+  for (const [type, value, expected] of [
+    ['url', 'https://bad.example/a', 'hxxps://bad[.]example/a'],
+    ['email', 'a@bad.example', 'a[@]bad[.]example'],
+    ['ipv6-addr', '2001:db8::1', '2001[:]db8[:][:]1'],
+    ['domain', 'bad[.]example', 'bad[.]example'],
+    ['filename', 'a\u202efdp.exe', 'a\\u{202e}fdp.exe'],
+    ['text', 'run.exe http://bad.example', 'run.exe hxxp://bad[.]example'],
+  ])
+    assert.equal(defangedValue({ type, value }), expected);
+});
+
+test('only an actionable indicator is for detection', () => {
+  for (const [alert, item, expected] of [
+    [{}, {}, 'detection'],
+    [{}, { to_ids: false }, 'context'],
+    [{ handling: ['pap:amber'] }, {}, 'context'],
+    [{ exercise: { name: 'x' } }, {}, 'exercise'],
+    [{ status: 'cancelled' }, {}, 'ended'],
+    [{ expires: minutesAgo(1) }, {}, 'ended'],
+    [{}, { valid_until: minutesAgo(1) }, 'ended'],
+    [{}, { valid_from: minutesAgo(-1) }, 'pending'],
+  ])
+    assert.equal(usageOf(active(alert), item), expected);
+});
+
+test('the filter accepts defanged text', () => {
+  assert.deepEqual(filterIndicators(active(), [domain, { ...domain, to_ids: false }], 'BAD[.]ex detection'), [domain]);
+});
+
+test('negative, empty and replaced sightings are not positive', () => {
+  const sightings = [
+    { count: 2 },
+    {},
+    { count: 50 },
+    { kind: 'false-positive', count: 7, replaces: '2' },
+    { kind: 'not-seen' },
+    { kind: 'true-positive', count: 0 },
+  ].map((item, index) => ({ id: String(index), of: 'i', ...item }));
+  assert.equal(positiveCount({ sightings }), 3);
+  const totals = sightingTotals(active({ responses: { LT: { sightings } } })).get('i');
+  assert.deepEqual(
+    totals.map(total => total.kind),
+    ['seen', 'false-positive', 'not-seen'],
+  );
+  assert.equal(totals[0].count, 3);
+});
+
+test('a list has a label, and comments out what must not be blocked', () => {
+  const items = [
+    domain,
+    { type: 'ipv4-addr', value: '10.1.2.3', to_ids: false },
+    { type: 'text', value: 'a\nb.example' },
+  ];
+  assert.equal(toList(active(), items), '# TLP:GREEN\nbad.example\n# context: 10.1.2.3\n# text: a b.example\n');
+});
+
+test('a CSV cell is quoted and is never a formula', () => {
+  const [, row] = toCsv(active(), [{ type: 'filename', value: '=1+1', comment: 'a "b";-2' }]).split('\r\n');
+  assert.equal(row, `"filename","'=1+1","","a ""b"";'-2","","","","","true","TLP:GREEN"`);
+});
+
+test('only confirmed rows are sent, and a warning makes a value context', () => {
+  const draft = openDraft();
+  draft.pasted = 'text';
+  saveDraft(draft);
+  assert.equal(openDraft().pasted, 'text');
+  const rows = reviewRows(
+    ['old', 'warned', 'plain', 'cleared'].map(value => ({
+      type: 'domain',
+      value,
+      warning: value === 'warned' ? 'shared' : null,
+    })),
+    [{ value: 'old' }],
+  );
+  rows[3].isSelected = false;
+  confirmPaste(draft, rows, ['CVE-2024-21762']);
+  const add = [
+    { type: 'domain', value: 'warned', to_ids: false },
+    { type: 'domain', value: 'plain', to_ids: true },
+  ];
+  assert.deepEqual(changesOf(draft), { vulnerabilities: ['CVE-2024-21762'], indicators: { add } });
+  assert.deepEqual(publishRequest(draft).body.indicators, add);
+});

@@ -1,0 +1,46 @@
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+import './fixtures.js';
+import { liveSearch, planSearch } from '../../console/js/search.js';
+
+test('only an unfinished word becomes a prefix', () => {
+  assert.equal(planSearch('wiper підстанц').text, 'wiper підстанц*');
+  for (const text of ['wiper ', 'wip*', '"power grid"', '203.0.113[.]7', 'wiper bad.example', '9f'.repeat(32)]) {
+    assert.equal(planSearch(text).text, text.trim());
+  }
+});
+
+test('values are looked up, and a list is not a text search', () => {
+  assert.deepEqual(planSearch('bad[dot]example').values, ['bad[dot]example']);
+  assert.deepEqual(planSearch('wiper grid').values, []);
+  assert.deepEqual(planSearch('a.example,::1; http://b.example/x,y, a.example'), {
+    values: ['a.example', '::1', 'http://b.example/x,y'],
+  });
+  assert.deepEqual(
+    ['108m-sbxh', '08114caf', 'wiper'].map(text => planSearch(text).id),
+    ['108m-sbxh', '08114caf', undefined],
+  );
+});
+
+test('a stale response is ignored, and a search is repeated while the index is behind', async context => {
+  context.mock.timers.enable({ apis: ['setTimeout'] });
+  const pending = [];
+  context.mock.method(globalThis, 'fetch', () => new Promise(resolve => pending.push(resolve)));
+  const respond = (requests, id, index_behind) => {
+    const page = { items: [{ id, status: 'resolved' }], next: null, index_behind };
+    for (const resolve of requests) resolve({ ok: true, headers: new Headers(), json: () => page });
+    return new Promise(setImmediate);
+  };
+  const search = liveSearch(() => {});
+  const [older, newer] = ['old', 'new'].map(text => {
+    search.setQuery({ text });
+    context.mock.timers.tick(200);
+    return pending.splice(0);
+  });
+  await respond(newer, 'new', true);
+  await respond(older, 'old', false);
+  assert.deepEqual([[...search.result.ended.keys()], search.result.isBehind], [['new'], true]);
+  context.mock.timers.tick(2000);
+  await respond(pending.splice(0), 'new', false);
+  assert.equal(search.result.isBehind, false);
+});
