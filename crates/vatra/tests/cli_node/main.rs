@@ -44,8 +44,9 @@ fn fail(home: &Path, line: &str) -> String {
 fn lab(home: &Path) {
     let is_free =
         |port: u16| UdpSocket::bind(("127.0.0.1", port)).is_ok() && TcpListener::bind(("127.0.0.1", port + 1)).is_ok();
-    let first = 22_000 + u16::try_from(std::process::id() % 20_000).expect("value is below 20,000");
-    let port = (first..60_000).step_by(4).find(|port| is_free(*port) && is_free(port + 2)).expect("no free port");
+    // Each test process has its own four ports, below those of the lab tests and below the ephemeral range.
+    let first = 4_000 + 4 * u16::try_from(std::process::id() % 1_400).expect("value is below 1,400");
+    let port = (first..10_000).step_by(4).find(|port| is_free(*port) && is_free(port + 2)).expect("no free port");
     succeed(home, &format!("lab new --members UA,LT --topology line --dir lab --base-port {port}"));
 }
 
