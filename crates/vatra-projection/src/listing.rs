@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use hashbrown::{DefaultHashBuilder, HashTable};
 use vatra_model::schema::enums::Tlp;
 use vatra_model::view::Summary;
-use vatra_model::{LogId, Position, RecordId, WallMs};
+use vatra_model::{LogId, Position, RecordId, RecordKind, WallMs};
 use vatra_store::PAGE_ROWS_MAX;
 use vatra_stream::EventType;
 
@@ -61,6 +61,8 @@ pub struct Listing {
     /// Indexes into `rows`, hashed by record ID. A map would duplicate each ID and use five times the memory.
     slots: HashTable<u32>,
     hasher: DefaultHashBuilder,
+    /// The IDs of the contacts in `rows`, in the same order. They are few among many alerts.
+    contacts: Vec<RecordId>,
     timeline: Timeline,
     /// See [`ClockBounds::served`]. Readers raise it while they hold only a shared reference.
     served_ms: AtomicU64,
@@ -222,6 +224,9 @@ impl Listing {
         let Ok(found) = self.slots.find_entry(self.hasher.hash_one(record), is_match) else { return };
         let slot = found.remove().0 as usize;
         (self.rows[slot].is_hidden, self.rows[slot].is_pruned) = (true, true);
+        if self.rows[slot].summary.record_kind == RecordKind::Contact {
+            self.contacts.retain(|contact| contact != record);
+        }
         if self.slots.len() < self.rows.len() / 4 {
             self.slots = HashTable::with_capacity(self.slots.len());
             std::mem::take(&mut self.rows).into_iter().filter(|row| !row.is_pruned).for_each(|row| self.push(row));
@@ -240,6 +245,7 @@ impl Listing {
             }
             None => {
                 let (created, latest, latest_at, is_hidden) = (position, position, at, false);
+                self.contacts.extend((summary.record_kind == RecordKind::Contact).then_some(record));
                 self.push(ListRow {
                     created,
                     latest,
@@ -297,6 +303,11 @@ impl Listing {
     pub fn newest_first(&self, before: Option<Position>) -> impl Iterator<Item = &ListRow> {
         let end = before.map_or(self.rows.len(), |before| self.rows.partition_point(|row| row.created < before));
         self.rows[..end].iter().rev().filter(|row| !row.is_hidden && row.withheld_by.is_none())
+    }
+
+    /// Returns the visible rows of contacts, newest first.
+    pub fn contacts(&self) -> impl Iterator<Item = &ListRow> {
+        self.contacts.iter().rev().filter_map(|contact| self.get(*contact)).filter(|row| row.withheld_by.is_none())
     }
 
     /// Returns the visible rows created after `after`, oldest first.

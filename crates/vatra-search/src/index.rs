@@ -16,9 +16,9 @@ use crate::directory::FileDirectory;
 use crate::{Searcher, document, words};
 
 /// Memory budget of the writer in bytes. It is used only while documents are being added.
-const WRITER_BYTES: usize = 32 << 20;
+const WRITER_BYTES: usize = 24 << 20;
 /// Number of documents above which a segment is not merged further. This bounds the duration of a purge.
-const SEGMENT_DOCUMENTS_MAX: usize = 30_000;
+const SEGMENT_DOCUMENTS_MAX: usize = 50_000;
 
 /// Error returned when an index is unusable and must be rebuilt.
 #[derive(Debug, Error)]
@@ -206,6 +206,8 @@ impl Index {
                 policy.set_max_docs_before_merge(SEGMENT_DOCUMENTS_MAX);
                 // By default, every few single alerts would be merged with a segment of up to 10,000.
                 policy.set_min_layer_size(100);
+                // A lookup tries every value in every segment, so merge earlier than by default.
+                policy.set_min_num_segments(3);
                 policy.set_del_docs_ratio_before_merge(0.3);
                 writer.set_merge_policy(Box::new(policy));
                 writer

@@ -1,6 +1,6 @@
 //! Evaluation of queries and indicator lookups on a snapshot of an index.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
 use std::ops::Bound;
 use std::sync::Arc;
@@ -25,6 +25,9 @@ use crate::{IndexError, Query, Relation, Value};
 /// Maximum number of words in one segment to which the prefix at the end of a phrase is expanded. A prefix that matches
 /// more words is searched for anywhere in the alert, so that no match is lost.
 pub(crate) const EXPANSIONS_MAX: u32 = 2_000;
+
+/// Maximum number of terms that a lookup remembers as absent.
+const ABSENT_TERMS_MAX: usize = 16_384;
 
 /// A snapshot of an index. It keeps the snapshot's files open, so it should not be held for long after a commit.
 #[derive(Clone)]
@@ -59,6 +62,8 @@ pub struct Lookup<'s> {
     segments: Vec<Segment<'s>>,
     /// The prefix lengths that occur in the index, by the maximum length of the address family.
     lengths: HashMap<u8, Vec<u8>>,
+    /// Covering terms that are in no segment. The values of one request share most of their parent domains.
+    absent: HashSet<Vec<u8>>,
 }
 
 struct Segment<'s> {
@@ -107,7 +112,7 @@ impl Searcher {
                     sighted: reader.inverted_index(SIGHTED)?,
                 });
             }
-            Ok(Lookup { segments, lengths: HashMap::new() })
+            Ok(Lookup { segments, lengths: HashMap::new(), absent: HashSet::new() })
         })
     }
 
@@ -213,6 +218,10 @@ impl Lookup<'_> {
     pub fn find(&mut self, value: &Value, hits: &mut Vec<Hit>, hits_max: usize) -> Result<bool, IndexError> {
         guarded(|| {
             for probe in self.probes(value)? {
+                let (is_shared, before) = (probe.relation == Relation::Covers, hits.len());
+                if is_shared && self.absent.contains(&probe.first) {
+                    continue;
+                }
                 for segment in &self.segments {
                     let dictionary = segment.field(probe.field).terms();
                     if let Some(last) = &probe.last {
@@ -226,6 +235,9 @@ impl Lookup<'_> {
                     if hits.len() > hits_max {
                         return Ok(false);
                     }
+                }
+                if is_shared && hits.len() == before && self.absent.len() < ABSENT_TERMS_MAX {
+                    self.absent.insert(probe.first);
                 }
             }
             Ok(true)

@@ -35,7 +35,7 @@ pub(super) fn views(inner: &Inner, clearance: Tlp, owner: Option<MemberCode>) ->
     let is_requested = |row: &&vatra_projection::listing::ListRow| {
         let summary = &row.summary;
         let is_of_owner = owner.is_none_or(|owner| summary.owner == owner);
-        summary.record_kind == RecordKind::Contact && is_of_owner && summary.tlp <= clearance
+        is_of_owner && summary.tlp <= clearance
     };
     let mut counts: HashMap<MemberCode, usize> = HashMap::new();
     let mut is_within_limit = |row: &&vatra_projection::listing::ListRow| {
@@ -43,7 +43,7 @@ pub(super) fn views(inner: &Inner, clearance: Tlp, owner: Option<MemberCode>) ->
         *count += 1;
         *count <= CONTACTS_MAX
     };
-    let requested = listing.newest_first(None).filter(|row| !row.summary.is_exercise).filter(is_requested);
+    let requested = listing.contacts().filter(|row| !row.summary.is_exercise).filter(is_requested);
     let records: Vec<_> = requested.filter(|row| is_within_limit(row)).map(|row| row.record).collect();
     drop(listing);
     let snapshot = inner.shared.views.reader.snapshot()?;
