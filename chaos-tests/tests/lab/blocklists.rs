@@ -183,6 +183,7 @@ fn list_has_only_actionable_values_that_the_token_may_read() -> Result<()> {
         (&high, &format!("{IP}?owner=LT"), "TLP:CLEAR", ""),
         (&low, &format!("{IP}?realm=ops,exercise"), "TLP:GREEN", "203.0.113.1"),
         (&drill, exercise, "TLP:GREEN", "203.0.113.6"),
+        (&high, &format!("{IP}?realm=exercise"), "TLP:CLEAR", ""),
     ] {
         let list = client.get(path)?;
         assert_eq!((&*list.tlp, &*values(&list)?), (tlp, expected), "{path}");

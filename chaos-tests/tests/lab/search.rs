@@ -81,6 +81,7 @@ fn alerts_are_found_by_text_and_indicators_once_acknowledged() -> Result<()> {
             assert_eq!(titles(&lab, client, query)?.len(), count, "{value}");
         }
     }
+    assert_eq!(ua.get("/api/v1/duty")?.expect_status(200)?["new"][0]["code"], ua.alert(&id)?["code"]);
     ua.update(&id, &json!({"title": "Loader on grid hosts", "indicators": {"remove": ["a"]}}))?;
     assert_eq!(search(&lab, ua, "loader")?, ["Loader on grid hosts"]);
     assert_eq!([search(&lab, ua, "wiper")?, search(&lab, ua, "203.0.113.7")?].concat(), [""; 0]);
@@ -192,6 +193,8 @@ fn index_is_rebuilt_when_missing_corrupt_or_from_another_store() -> Result<()> {
     }
     lab.client(UA).publish(&alert("Replacement", "green"))?;
     assert_eq!(search(&lab, lab.client(UA), "lost")?, [""; 0]);
+
+    assert!(!lab.client(UA).get("/api/v1/doctor")?.text.contains("store.index"), "the index is not an unused store");
 
     // A file in place of the directory makes the index unusable.
     lab.node_mut(UA).stop()?;

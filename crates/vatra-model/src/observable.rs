@@ -19,6 +19,7 @@ pub use ipnet::IpNet;
 use url::{Host, Url};
 
 pub use defanging::{defang, refang};
+pub use indicator::endpoint;
 pub(crate) use indicator::normalize_all;
 
 use crate::schema::PATTERN_BYTES_MAX;

@@ -2,8 +2,6 @@
 //!
 //! tantivy's parser rejects apostrophes, URLs and IPv6 addresses, so queries are built directly.
 
-use vatra_model::observable::Observable;
-
 use crate::{Value, words};
 
 /// A conjunction of words, phrases, prefixes and indicator values. An empty query matches nothing.
@@ -44,7 +42,7 @@ impl Query {
 
     fn and_term(&mut self, term: &str, is_prefix: bool) {
         let (term, is_prefix) = term.strip_suffix('*').map_or((term, is_prefix), |term| (term, true));
-        let (words, value) = (words::split(term), Observable::detect(term).map(Value));
+        let (words, value) = (words::split(term), Value::detect(term));
         if !words.is_empty() || value.is_some() {
             self.0.push(Clause { words, is_prefix, value });
         }

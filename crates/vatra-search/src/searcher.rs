@@ -62,7 +62,7 @@ pub struct Lookup<'s> {
     segments: Vec<Segment<'s>>,
     /// The prefix lengths that occur in the index, by the maximum length of the address family.
     lengths: HashMap<u8, Vec<u8>>,
-    /// Covering terms that are in no segment. The values of one request share most of their parent domains.
+    /// Covering terms that match no visible alert. The values of one request share most of their parent domains.
     absent: HashSet<Vec<u8>>,
 }
 
@@ -209,13 +209,20 @@ fn phrase(terms: Vec<Term>) -> Box<dyn EngineQuery> {
 }
 
 impl Lookup<'_> {
-    /// Appends to `hits` the alerts that have an indicator related to `value`, once for each such indicator.
+    /// Appends to `hits` the alerts that have an indicator related to `value`, once for each such indicator. Alerts whose
+    /// key fails `is_visible` have no influence on the result.
     ///
     /// Returns `false` if it stopped early because `hits` has more than `hits_max` elements.
     ///
     /// # Errors
     /// Fails if the index is unreadable or corrupt.
-    pub fn find(&mut self, value: &Value, hits: &mut Vec<Hit>, hits_max: usize) -> Result<bool, IndexError> {
+    pub fn find(
+        &mut self,
+        value: &Value,
+        is_visible: &dyn Fn(u64) -> bool,
+        hits: &mut Vec<Hit>,
+        hits_max: usize,
+    ) -> Result<bool, IndexError> {
         guarded(|| {
             for probe in self.probes(value)? {
                 let (is_shared, before) = (probe.relation == Relation::Covers, hits.len());
@@ -227,10 +234,10 @@ impl Lookup<'_> {
                     if let Some(last) = &probe.last {
                         let mut terms = dictionary.range().ge(&probe.first).le(last).into_stream()?;
                         while hits.len() <= hits_max && terms.advance() {
-                            segment.collect(&probe, terms.key(), terms.value(), hits)?;
+                            segment.collect(&probe, terms.key(), terms.value(), is_visible, hits)?;
                         }
                     } else if let Some(postings) = dictionary.get(&probe.first)? {
-                        segment.collect(&probe, &probe.first, &postings, hits)?;
+                        segment.collect(&probe, &probe.first, &postings, is_visible, hits)?;
                     }
                     if hits.len() > hits_max {
                         return Ok(false);
@@ -303,14 +310,21 @@ impl Segment<'_> {
         self.keys.first(document).filter(|_| !self.reader.is_deleted(document))
     }
 
-    fn collect(&self, probe: &Probe, term: &[u8], postings: &TermInfo, hits: &mut Vec<Hit>) -> Result<(), IndexError> {
+    fn collect(
+        &self,
+        probe: &Probe,
+        term: &[u8],
+        postings: &TermInfo,
+        is_visible: &dyn Fn(u64) -> bool,
+        hits: &mut Vec<Hit>,
+    ) -> Result<(), IndexError> {
         let marked = |field: &InvertedIndexReader| match field.terms().get(qualified(probe.field, term))? {
             Some(postings) => documents(field, &postings),
             None => Ok(Vec::new()),
         };
         let (context, sighted) = (marked(&self.context)?, marked(&self.sighted)?);
         for document in documents(self.field(probe.field), postings)? {
-            hits.extend(self.key_of(document).map(|key| Hit {
+            hits.extend(self.key_of(document).filter(|key| is_visible(*key)).map(|key| Hit {
                 key,
                 relation: probe.relation,
                 covered_by: probe.covered_by.clone(),

@@ -7,7 +7,7 @@
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use vatra_model::observable::Observable;
+use vatra_model::observable::{Observable, endpoint};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// How an indicator relates to a value that is looked up, from the closest relation to the most distant.
@@ -26,10 +26,14 @@ pub enum Relation {
 pub struct Value(pub(crate) Observable);
 
 impl Value {
-    /// Parses a value of any type, which may be defanged. Text of no recognised type is treated as a file name.
+    /// Parses a value of any type, which may be defanged. A port is ignored. Text of no recognised type is treated as a file name.
     #[must_use]
     pub fn parse(text: &str) -> Value {
-        Value(Observable::detect(text).unwrap_or_else(|| Observable::FileName(text.trim().to_owned())))
+        Value::detect(text).unwrap_or_else(|| Value(Observable::FileName(text.trim().to_owned())))
+    }
+
+    pub(crate) fn detect(text: &str) -> Option<Value> {
+        Observable::detect(text).or_else(|| endpoint(text).map(|(host, _port)| host)).map(Value)
     }
 
     /// Returns the normalised value, or `None` if its type was not recognised.

@@ -40,7 +40,7 @@ fn find(index: &Index, text: &str) -> Vec<u64> {
 
 fn hits(index: &Index, value: &str) -> Vec<Hit> {
     let mut hits = Vec::new();
-    assert!(index.searcher().lookup().unwrap().find(&Value::parse(value), &mut hits, 1_000).unwrap());
+    assert!(index.searcher().lookup().unwrap().find(&Value::parse(value), &|_| true, &mut hits, 1_000).unwrap());
     hits
 }
 
@@ -113,7 +113,12 @@ fn hits_report_context_and_current_sightings() {
     assert_eq!(flags("victim[.]example"), [(Relation::Exact, true, false), (Relation::Within, false, false)]);
     assert_eq!(flags("a.C2.example"), [(Relation::Covers, false, true)]);
     assert_eq!(hits(&index, "a.c2.example")[0].covered_by, Observable::detect("c2.example"));
-    assert!(!index.searcher().lookup().unwrap().find(&Value::parse("victim.example"), &mut Vec::new(), 1).unwrap());
+    let searcher = index.searcher();
+    let is_complete = |is_visible: bool| {
+        searcher.lookup().unwrap().find(&Value::parse("victim.example"), &|_| is_visible, &mut Vec::new(), 1).unwrap()
+    };
+    assert_eq!([true, false].map(is_complete), [false, true], "only visible hits count towards the limit");
+    assert_eq!([hits(&index, "c2[.]example:8443").len(), find(&index, "c2.example|443").len()], [1, 1]);
 }
 
 #[test]

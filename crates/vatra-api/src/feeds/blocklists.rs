@@ -41,7 +41,7 @@ pub(super) async fn serve<S: Service>(call: Call<S>, format: Format, is_exercise
     }
     let (archive, clearance) = (call.service().archive(), call.caller.clearance());
     let (allowlist_generation, allowlist) = call.api.shared.allowlist.lock().clone();
-    let key = format!("{format:?} {clearance} {allowlist_generation} {filter:?}");
+    let key = format!("{format:?} {is_exercise} {clearance} {allowlist_generation} {filter:?}");
     let request = Request { format, is_exercise, clearance, filter, allowlist };
 
     let api = call.api.clone();

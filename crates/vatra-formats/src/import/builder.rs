@@ -210,9 +210,10 @@ impl DraftBuilder {
     }
 
     fn push_ranked(&mut self, mut indicator: Indicator, observed: bool) {
-        let Indicator { first_seen, valid_from, .. } = indicator;
+        let Indicator { first_seen, valid_until, .. } = indicator;
         indicator.last_seen.take_if(|last| Some(*last) < first_seen);
-        indicator.valid_until.take_if(|until| Some(*until) < valid_from);
+        // Keep the end and drop the start, so that an indicator that has ended does not become permanent.
+        indicator.valid_from.take_if(|from| valid_until.is_some_and(|until| until < *from));
         let (written, is_known) = (indicator.value.clone(), indicator.has_known_type());
         let pattern_of = |item: &Indicator| patterns::from_observable(&item.kind, item.value.as_deref()?);
         // A pattern that only repeats the value must follow its normalisation.

@@ -68,7 +68,14 @@ impl Reader<'_> {
         if let Some(note) = &decision.note {
             builder.add_note(note);
         }
-        for Row { indicator, .. } in rows {
+        let words =
+            text.lines().filter(|line| is_comment(line)).flat_map(|line| line.split([' ', '\t', ',', ';', '#']));
+        builder.handling.extend(words.filter(|word| word.contains(':')).filter_map(label::parse_pap));
+        for Row { indicator, invalid_time, .. } in rows {
+            if let Some(time) = invalid_time {
+                builder.reject_indicator(&format!("validity is not a time such as 2026-01-31T00:00:00Z: {time:?}"));
+                continue;
+            }
             match indicator.value.as_deref().filter(|_| indicator.kind.is_empty()).and_then(Observable::detect) {
                 Some(Observable::Domain(name)) if !has_known_suffix(&name) => {
                     builder.reject_indicator(&format!("value has an unknown top-level domain: {name:?}"));
@@ -102,6 +109,8 @@ pub(super) fn detect(head: &str) -> Option<Format> {
 struct Row {
     indicator: Indicator,
     label: Label,
+    /// A validity time that could not be parsed.
+    invalid_time: Option<String>,
 }
 
 impl Row {
@@ -235,6 +244,9 @@ fn add_rows(columns: &[Column], record: &csv::StringRecord, rows: &mut Vec<Row>)
             Column::ToIds => item.to_ids = Some(matches!(&*cell.to_ascii_lowercase(), "1" | "true" | "yes" | "y")),
             Column::FirstSeen => item.first_seen = timestamps::parse(cell),
             Column::LastSeen => item.last_seen = timestamps::parse(cell),
+            Column::ValidFrom | Column::ValidUntil if timestamps::parse(cell).is_none() => {
+                row.invalid_time = Some(single_line(cell, NAME_CHARS_MAX).text);
+            }
             Column::ValidFrom => item.valid_from = timestamps::parse(cell),
             Column::ValidUntil => item.valid_until = timestamps::parse(cell),
             Column::Comment => row.set_comment(cell),
@@ -246,7 +258,7 @@ fn add_rows(columns: &[Column], record: &csv::StringRecord, rows: &mut Vec<Row>)
         for (cell, column) in cells() {
             let Column::Typed(kind) = column else { continue };
             let indicator = Indicator { kind: kind.clone(), value: Some(cell.to_owned()), ..row.indicator.clone() };
-            rows.push(Row { indicator, label: row.label.clone() });
+            rows.push(Row { indicator, ..row.clone() });
             if rows.len() > INDICATORS_TOTAL_MAX {
                 return;
             }

@@ -43,7 +43,11 @@ const SPECIAL_RANGES: &[(IpNet, &str)] = &[
 ];
 
 /// Top-level domains for local networks and for the DNS itself.
-const LOCAL_DOMAINS: &[&str] = &["arpa", "internal", "local", "localdomain", "localhost"];
+const LOCAL_DOMAINS: &[&str] =
+    &["arpa", "corp", "home", "internal", "intranet", "lan", "local", "localdomain", "localhost", "private"];
+/// Domains of large hosting providers that are not public suffixes themselves, but have some below them.
+const PROVIDER_DOMAINS: &[&str] =
+    &["amazonaws.com", "azure.com", "core.windows.net", "googleusercontent.com", "windows.net"];
 /// Reserved top-level domains (RFC 6761), which the Public Suffix List omits.
 const RESERVED_DOMAINS: &[&str] = &["example", "invalid", "test"];
 
@@ -59,7 +63,12 @@ pub(crate) fn hazard(value: &Observable) -> Option<&'static str> {
             SPECIAL_RANGES.iter().find(|(range, _)| overlaps(range)).map(|(_, reason)| *reason)
         }
         Observable::Domain(name) if LOCAL_DOMAINS.contains(&top_level(name)) => Some("local name"),
-        Observable::Domain(name) => psl::domain(name.as_bytes()).is_none().then_some("public suffix"),
+        // A listed name also blocks its subdomains, which may all be public suffixes, as in `*.sch.uk`.
+        Observable::Domain(name) => {
+            let is_suffix = |name: &str| psl::domain(name.as_bytes()).is_none();
+            (is_suffix(name) || is_suffix(&format!("x.{name}")) || PROVIDER_DOMAINS.contains(&&**name))
+                .then_some("public suffix")
+        }
         Observable::Url(url) => {
             // A page can be served directly from a public suffix, such as that of a storage service.
             let is_page = url.splitn(4, '/').nth(3).is_some_and(|path| !path.is_empty());
@@ -87,4 +96,17 @@ pub(crate) fn top_level(name: &str) -> &str {
 pub(crate) fn has_known_suffix(name: &str) -> bool {
     [LOCAL_DOMAINS, RESERVED_DOMAINS].iter().any(|list| list.contains(&top_level(name)))
         || psl::suffix(name.as_bytes()).is_some_and(|suffix| suffix.is_known())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parents_of_public_suffixes_and_internal_names_are_hazards() {
+        let reason = |name: &str| hazard(&Observable::Domain(name.to_owned()));
+        assert_eq!(["sch.uk", "kawasaki.jp", "amazonaws.com"].map(reason), [Some("public suffix"); 3]);
+        assert_eq!(["dc.corp", "ad.lan", "router.home"].map(reason), [Some("local name"); 3]);
+        assert_eq!(["bad.example", "bad.github.io", "bad.com"].map(reason), [None; 3]);
+    }
 }

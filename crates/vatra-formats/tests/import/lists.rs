@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use vatra_formats::{Format, ImportDefaults, ImportedItem, ProblemCause, detect};
 use vatra_model::draft::AlertDraft;
 use vatra_model::schema::INDICATORS_TOTAL_MAX;
-use vatra_model::schema::enums::Tlp;
+use vatra_model::schema::enums::{Handling, Tlp};
 
 use crate::{all, drafts, problems, skipped, unlabelled_is_clear};
 
@@ -56,6 +56,26 @@ fn invalid_values_are_counted_and_named() {
     let long = "a.example\n".repeat(INDICATORS_TOTAL_MAX + 1);
     for format in [Format::List, Format::Csv] {
         assert!(problems(long.as_bytes(), format, &named("a"))[0].1.contains("maximum of 20000"));
+    }
+}
+
+#[test]
+fn values_that_the_source_does_not_want_blocked_are_not_actionable() {
+    let first = |text: &str, format| drafts(text.as_bytes(), format, &named("a")).remove(0);
+    assert_eq!(first("# TLP:GREEN PAP:RED\na.example\n", Format::List).handling, [Handling::PapRed]);
+    let table =
+        "value,valid_from,valid_until\na.example,,31.01.2026\nb.example,2026-02-01T00:00:00Z,2026-01-01T00:00:00Z\n";
+    let [ended] = &first(table, Format::Csv).indicators[..] else { panic!("expected one indicator") };
+    assert_eq!((ended.value.as_deref(), ended.valid_until.is_some()), (Some("b.example"), true));
+    let benign = json!({"type": "bundle", "id": "bundle--9d4b2e60-1a7c-4b35-8f02-000000000000", "objects": [{
+        "type": "indicator", "id": "indicator--9d4b2e60-1a7c-4b35-8f02-000000000001", "indicator_types": ["benign"],
+        "pattern": "[domain-name:value = 'a.example']", "pattern_type": "stix",
+    }]});
+    let passive = json!({"Event": {"uuid": "7c1f0a52-3c0e-4f55-9a57-0d6a1f6f2b01", "info": "Test", "Attribute": [
+        {"type": "domain", "value": "a.example", "to_ids": true, "Tag": [{"name": "PAP:RED"}]},
+    ]}});
+    for (document, format) in [(benign, Format::Stix), (passive, Format::Misp)] {
+        assert_eq!(first(&document.to_string(), format).indicators[0].to_ids, Some(false));
     }
 }
 

@@ -128,7 +128,8 @@ fn algorithm(folded: &[u8]) -> Option<HashAlgorithm> {
 }
 
 /// Parses `host|port` or `host:port`.
-fn endpoint(text: &str) -> Option<(Observable, u16)> {
+#[must_use]
+pub fn endpoint(text: &str) -> Option<(Observable, u16)> {
     let text = refang(text.trim());
     // Without brackets, the last group of an IPv6 address would be taken for a port.
     let with_colon = || text.rsplit_once(':').filter(|(host, _)| host.ends_with(']') || !host.contains(':'));

@@ -87,7 +87,8 @@ const FLAG_EXPIRED: u8 = 4;
 const FLAG_SEALED: u8 = 8;
 const FLAG_EXERCISE: u8 = 128;
 const CLASS_MASK: u8 = 7;
-/// Bits for the fields of [`Contents`], in their order.
+/// Bits for the fields of [`Contents`], in their order. A bit is set if the alert lacks that content, so that a row without
+/// the bits is never skipped.
 const CONTENT_FLAGS: [u8; 4] = [8, 16, 32, 64];
 /// Alert kind code for records that are not alerts. No `AlertKind` has this number.
 const NO_ALERT_KIND: u8 = 15;
@@ -196,7 +197,7 @@ impl Summary {
         bytes[3] = self.class.map_or(0, |class| class as u8 + 1) | if self.is_exercise { FLAG_EXERCISE } else { 0 };
         let Contents { has_indicators, has_vulnerabilities, has_instruction, has_annotations } = self.contents;
         let contents = [has_indicators, has_vulnerabilities, has_instruction, has_annotations].into_iter();
-        bytes[3] |= contents.zip(CONTENT_FLAGS).map(|(is_set, flag)| u8::from(is_set) * flag).sum::<u8>();
+        bytes[3] |= contents.zip(CONTENT_FLAGS).map(|(is_set, flag)| u8::from(!is_set) * flag).sum::<u8>();
         bytes[4..8].copy_from_slice(&self.sectors.to_le_bytes());
         bytes[8..16].copy_from_slice(&self.owner.padded());
         bytes[16..24].copy_from_slice(&self.item.map_or([0; 8], |item| item.0));
@@ -219,7 +220,7 @@ impl Summary {
         };
         let owner_len = owner.iter().position(|b| *b == 0).unwrap_or(owner.len());
         let [has_indicators, has_vulnerabilities, has_instruction, has_annotations] =
-            CONTENT_FLAGS.map(|flag| class & flag != 0);
+            CONTENT_FLAGS.map(|flag| class & flag == 0);
         Some(Summary {
             contents: Contents { has_indicators, has_vulnerabilities, has_instruction, has_annotations },
             record_kind: RecordKind::from_u8(kind_tlp >> 4)?,

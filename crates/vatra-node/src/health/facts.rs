@@ -219,7 +219,8 @@ pub(crate) fn free_space(path: &Path) -> Option<u64> {
     Some(disk.f_bavail.saturating_mul(disk.f_frsize))
 }
 
-/// Returns the unused store directories (`<store>.*`) next to `store`, with their sizes in bytes.
+/// Returns the unused store directories (`<store>.*`) next to `store`, with their sizes in bytes. The search
+/// index and the inbox are in use.
 pub(crate) fn old_copies(store: &Path) -> Vec<(PathBuf, u64)> {
     let (Some(parent), Some(name)) = (store.parent(), store.file_name().and_then(|name| name.to_str())) else {
         return Vec::new();
@@ -229,7 +230,8 @@ pub(crate) fn old_copies(store: &Path) -> Vec<(PathBuf, u64)> {
     let beside = listing.filter_map(Result::ok).map(|item| item.path());
     let is_copy = |path: &PathBuf| {
         let name = path.file_name().and_then(|name| name.to_str());
-        path.is_dir() && name.is_some_and(|name| name.starts_with(&prefix))
+        path.is_dir()
+            && name.is_some_and(|name| name.strip_prefix(&prefix).is_some_and(|it| !["index", "inbox"].contains(&it)))
     };
     let mut copies: Vec<(PathBuf, u64)> =
         beside.filter(is_copy).map(|path| (path.clone(), directory_size(&path).unwrap_or(0))).collect();

@@ -238,7 +238,7 @@ impl NodeService {
                         duty.tlp = duty.tlp.max(summary.tlp);
                         list.push(DutyAlert {
                             id: row.record,
-                            code: row.record.short(),
+                            code: row.record.code(),
                             owner: summary.owner,
                             severity: summary.severity,
                             tlp: summary.tlp,

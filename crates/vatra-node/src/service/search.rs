@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
 
 use vatra_api::{ListQuery, LookupQuery};
 use vatra_api_types::limits::{LOOKUP_ALERTS_MAX, LOOKUP_MATCHES_MAX};
@@ -22,6 +23,9 @@ use crate::runtime::search_index::IndexSnapshot;
 
 /// Number of index matches that reading the sightings of one alert counts as.
 const SIGHTINGS_COST: usize = 100;
+
+/// Maximum duration of a lookup. Matches that the client may not see are not counted, so only this bounds their cost.
+const LOOKUP_TIME_MAX: Duration = Duration::from_secs(20);
 
 /// The alerts that match the text and indicator conditions of a list.
 pub(super) struct Found {
@@ -81,6 +85,10 @@ pub(super) fn lookup(inner: &Inner, query: &LookupQuery) -> anyhow::Result<Resul
     Ok(Ok(matcher.result))
 }
 
+fn may_see(query: &LookupQuery, row: &ListRow) -> bool {
+    row.withheld_by.is_none() && row.summary.tlp <= query.clearance && query.filter.matches_summary(&row.summary)
+}
+
 /// The state of one lookup request.
 struct Matcher<'a> {
     inner: &'a Inner,
@@ -95,11 +103,17 @@ struct Matcher<'a> {
 impl Matcher<'_> {
     /// Looks up all values. Returns `false` if the budget is exhausted.
     fn run(&mut self, lookups: &mut [Lookup<'_>]) -> anyhow::Result<bool> {
-        let mut hits = Vec::new();
+        let (mut hits, started, inner, query) = (Vec::new(), Instant::now(), self.inner, self.query);
+        // Counting hidden matches would let a client test values against sealed alerts by approaching the limit.
+        let is_visible =
+            |key| inner.shared.listing.read().created_at(Position(key)).is_some_and(|row| may_see(query, row));
         for text in &self.query.values {
             let value = Value::parse(text);
             for lookup in &mut *lookups {
-                if self.budget == 0 || !lookup.find(&value, &mut hits, self.budget)? {
+                if self.budget == 0
+                    || started.elapsed() > LOOKUP_TIME_MAX
+                    || !lookup.find(&value, &is_visible, &mut hits, self.budget)?
+                {
                     return Ok(false);
                 }
             }
@@ -127,12 +141,9 @@ impl Matcher<'_> {
             is_same_alert
         });
         let listing = self.inner.shared.listing.read();
-        let is_visible = |row: &&ListRow| {
-            row.withheld_by.is_none()
-                && row.summary.tlp <= self.query.clearance
-                && self.query.filter.matches_summary(&row.summary)
+        let with_row = |hit: Hit| {
+            listing.created_at(Position(hit.key)).filter(|row| may_see(self.query, row)).map(|row| (hit, *row))
         };
-        let with_row = |hit: Hit| listing.created_at(Position(hit.key)).filter(is_visible).map(|row| (hit, *row));
         hits.drain(..).filter_map(with_row).collect()
     }
 

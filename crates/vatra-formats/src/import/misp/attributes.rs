@@ -6,6 +6,7 @@ use serde_json::value::RawValue;
 use sha2::{Digest as _, Sha256};
 use vatra_model::WallMs;
 use vatra_model::schema::alert_elements::{Indicator, Reference};
+use vatra_model::schema::enums::Handling;
 
 use crate::import::ImportDefaults;
 use crate::import::builder::{DraftBuilder, comment};
@@ -205,7 +206,10 @@ impl AttributeMapper<'_> {
     }
 
     fn add_indicator(&mut self, attribute: &Fields<'_>, kind: &str, value: &str) {
-        let to_ids = attribute.text("to_ids").map(|_| attribute.is_true("to_ids"));
+        let pap = attribute.objects("Tag").into_iter().filter_map(|tag| label::parse_pap(&tag.text("name")?));
+        let is_passive = pap.into_iter().any(|level| matches!(level, Handling::PapAmber | Handling::PapRed));
+        let to_ids =
+            if is_passive { Some(false) } else { attribute.text("to_ids").map(|_| attribute.is_true("to_ids")) };
         self.builder.add_indicator(Indicator {
             iid: attribute.text("uuid").map_or_else(|| content_id(kind, value), |uuid| uuid.to_ascii_lowercase()),
             kind: kind.replace(' ', "-"),

@@ -360,6 +360,8 @@ pub(super) fn add_indicator(builder: &mut DraftBuilder, object: &Fields<'_>, id:
     let name = object.text("name").filter(|name| !display_value.contains(&**name));
     let remark_parts: Vec<_> = name.into_iter().chain(object.text("description")).collect();
     builder.add_remark(&kind, &display_value, &remark_parts.join(": "));
+    let flag = super::property(object, &["x_opencti_detection", "to_ids"]);
+    let is_benign = ["indicator_types", "labels"].iter().any(|key| object.texts(key).iter().any(|it| it == "benign"));
     let seen = |key: &str| timestamps::parse(&super::property(object, &[key])?);
     builder.add_indicator(Indicator {
         iid: id.to_owned(),
@@ -371,7 +373,7 @@ pub(super) fn add_indicator(builder: &mut DraftBuilder, object: &Fields<'_>, id:
         first_seen: seen("first_seen"),
         last_seen: seen("last_seen"),
         comment: comment(&remark_parts.join(": ")),
-        to_ids: super::property(object, &["x_opencti_detection", "to_ids"]).map(|word| matches!(&*word, "true" | "1")),
+        to_ids: if is_benign { Some(false) } else { flag.map(|word| matches!(&*word, "true" | "1")) },
     });
 }
 

@@ -17,6 +17,7 @@ use vatra_projection::listing::ListRow;
 use vatra_search::{Index, IndexError};
 use vatra_store::PAGE_ROWS_MAX;
 
+use crate::bundles::RESERVED_BYTES;
 use crate::runtime::driver::DriverHandle;
 
 /// Interval at which new changes are indexed while no search is waiting.
@@ -108,9 +109,18 @@ impl Indexer {
             Some(indexes) => indexes,
             None => open.insert(self.open()?),
         };
+        let space = self.check_space();
         let mut state = search.state.lock();
         if state.is_corrupt {
             return Err(IndexError::Corrupt.into());
+        }
+        // Keep serving what is indexed. A purge may proceed, because it frees space or deletes the index.
+        let has_work = state.indexed_to < Some(*shared.durable.borrow());
+        if let Some(Err(error)) = (has_work && purges == state.purges.1).then_some(space) {
+            state.problem = Some(error.to_string());
+            search.changed.notify_all();
+            search.changed.wait_while_for(&mut state, |state| !state.is_closed, POLL_INTERVAL);
+            return Ok(());
         }
         let must_reconcile = state.indexed_to.is_none()
             || purges > state.purges.1
@@ -152,6 +162,15 @@ impl Indexer {
         let both = [self.path.as_deref().map_or_else(Index::in_memory, Index::open)?, Index::in_memory()?];
         let (reconcile_after, verified_at) = (Instant::now(), Instant::now());
         Ok(Indexes { both, read_to: Position(0), key_max: 0, reconcile_after, verified_at, is_full: false })
+    }
+
+    /// Fails if the disk is nearly full, because the remaining space is for alerts.
+    fn check_space(&self) -> anyhow::Result<()> {
+        let Some(Ok(disk)) = self.path.as_deref().map(rustix::fs::statvfs) else { return Ok(()) };
+        let [free, total] = [disk.f_bavail, disk.f_blocks].map(|blocks| blocks.saturating_mul(disk.f_frsize));
+        let reserved = RESERVED_BYTES.min(total / 8);
+        anyhow::ensure!(free >= reserved, "only {free} bytes are free, and {reserved} are reserved for the store");
+        Ok(())
     }
 
     fn commit(&self, indexes: &mut Indexes) -> Result<(), IndexError> {
@@ -223,6 +242,7 @@ impl Indexer {
     fn index(&mut self, indexes: &mut Indexes, keys: &[u64]) -> anyhow::Result<()> {
         let shared = self.shared.clone();
         for batch in keys.chunks(BATCH_ALERTS) {
+            self.check_space()?;
             let started = Instant::now();
             // Read the rows before taking the snapshot, so that no document is older than its version.
             let listing = shared.listing.read();
