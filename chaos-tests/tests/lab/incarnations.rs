@@ -103,13 +103,13 @@ fn corrupt_backup_is_rejected_without_side_effects() -> anyhow::Result<()> {
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;
     fs::write(&data, bytes)?;
+    let files = || -> std::io::Result<std::collections::BTreeSet<_>> {
+        fs::read_dir(lab.node(0).dir())?.map(|item| Ok(item?.file_name())).collect()
+    };
+    let before = files()?;
     let rejected = lab.cli(0).run(["node", "restore", "--from", &text(&backup)])?;
     ensure!(rejected.code == Some(1) && rejected.stderr.contains("corrupt"), "{} {}", rejected.stdout, rejected.stderr);
-    let leftovers: Vec<String> = fs::read_dir(lab.node(0).dir())?
-        .filter_map(|item| item.ok()?.file_name().into_string().ok())
-        .filter(|name| name.starts_with("store."))
-        .collect();
-    assert_eq!(leftovers, Vec::<String>::new(), "the failed restore left files behind");
+    assert_eq!(files()?, before, "the failed restore changed the node's directory");
     lab.start(0)?;
     lab.check_everywhere(&ids)
 }
