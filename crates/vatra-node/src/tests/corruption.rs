@@ -221,8 +221,11 @@ async fn skipped_events_are_reemitted_after_repair() {
     let (ua, lt) = (start(&ua_dir).await, start(&lt_dir).await);
     wait_until("the events are re-emitted", || lt.shared.metrics.reemitted.get() == seqs.len() as u64).await;
     wait_until("subscribers are notified again", || is_announced(&lt)).await;
-    let (again, end) = read_events(&lt, cursor);
-    let skipped: Vec<ChangeId> = all.iter().filter(|change| !before.contains(change)).copied().collect();
+    let (mut again, end) = read_events(&lt, cursor);
+    let mut skipped: Vec<ChangeId> = all.iter().filter(|change| !before.contains(change)).copied().collect();
+    // An event is re-emitted when its entry is repaired, and entries are repaired in the order in which they are read.
+    again.sort_unstable();
+    skipped.sort_unstable();
     assert_eq!(again, skipped, "exactly the skipped events must be re-emitted");
     assert_eq!(*lt.shared.durable.borrow(), end, "subscribers must be notified");
     let snapshot = lt.shared.views.reader.snapshot().expect("readable");
