@@ -361,6 +361,62 @@ def indicators_from_paste_to_search(ua, lt):
     ua.gone("tr.ended")
 
 
+def incident_on_a_phone(ua, lt):
+    def contact(name, number, **fields):
+        return lt.call("POST", "/contacts", {"name": name, "tlp": "green", "phones": [{"number": number}], **fields})["id"]
+
+    def expect_no_overflow(view):
+        overflow = ua.run(
+            "return [...document.querySelectorAll('html, main, .scroll, dialog[open]')]"
+            ".map(e => Math.max(0, e.getBoundingClientRect().left + e.scrollWidth - innerWidth, e.scrollWidth - e.clientWidth))"
+        )
+        assert not any(overflow), f"{view} is wider than the screen: {overflow}"
+
+    period = {"from": "2020-01-01T00:00:00Z", "to": "2099-01-01T00:00:00Z"}
+    people = {"primary": "+370 555 0110", "backup": "+370 555 0111"}
+    shifts = [{"id": duty, "duty": duty, "person": contact(duty, number), **period} for duty, number in people.items()]
+    contact("Duty desk", "+370 555 0100", role="duty-officer", shifts=shifts)
+    body = "203.0.113[.]10\n203.0.113[.]11\n\n**Do not** open <img src=x>\n\n" + "QUJD" * 80
+    alert = lt.publish("Web shell", instruction="1. Block it.\n2. Report it.", body=body, onset="2021-08-03T00:00:00Z")
+
+    ua.command("Emulation.setDeviceMetricsOverride", width=390, height=844, deviceScaleFactor=1, mobile=False)
+    ua.go("#/roster")
+    numbers = "return [...document.querySelectorAll('[data-member=LT] a')].map(link => link.href)"
+    ua.until("three numbers in calling order", lambda: ua.run(numbers) == [f"tel:+370555{n}" for n in ("0110", "0100", "0111")])
+    expect_no_overflow("the roster")
+    ua.until("the alert", lambda: any(item["id"] == alert for item in ua.call("GET", "/alerts")["items"]))
+    ua.go("#/board")
+    ua.find("tr[data-id]")
+    expect_no_overflow("the board")
+    ua.go(f"#/alert/{alert}")
+    ua.find(".todo ol li:nth-child(2)", "Report it.")
+    ua.find(".prose", "203.0.113[.]10\n203.0.113[.]11\nDo not open <img src=x>")
+    ua.find("main", "3 Aug 2021")
+    expect_no_overflow("the alert")
+    ua.check_accessibility("an alert on a phone")
+
+    # The A key of a Ukrainian layout.
+    ua.command("Input.dispatchKeyEvent", type="keyDown", key="ф", code="KeyA")
+    ua.find("dialog[open]")
+    expect_no_overflow("the response dialog")
+    ua.find("dialog .choices button").click()
+    ua.gone("dialog[open]")
+    ua.command("Emulation.setDeviceMetricsOverride", width=1366, height=768, deviceScaleFactor=1, mobile=False)
+
+
+def shortcuts_ignore_a_hidden_row(ua):
+    ua.go("#/board")
+    ua.run("arguments[0].focus()", ua.find("tr[data-id] a", "Web shell"))
+    ua.find("[type=search]").send_keys("Gateways")
+    ua.gone("tr.current")
+    ua.find("tr[data-id]", "Gateways down")
+    ua.press(Keys.ESCAPE, "a")
+    ua.find("dialog[open]", "Gateways down")
+    ua.press(Keys.ESCAPE)
+    ua.gone("dialog[open]")
+    ua.find("[type=search]").send_keys(Keys.CONTROL, "a", Keys.NULL, Keys.BACKSPACE)
+
+
 def every_view_is_accessible(ua):
     for theme in ("dark", "light"):
         ua.command("Emulation.setEmulatedMedia", features=[{"name": "prefers-color-scheme", "value": theme}])
@@ -384,6 +440,8 @@ try:
     forbidden_label_changes_are_not_offered(ua, lt)
     exercise_alerts_are_kept_separate(ua, lt)
     indicators_from_paste_to_search(ua, lt)
+    incident_on_a_phone(ua, lt)
+    shortcuts_ignore_a_hidden_row(ua)
     every_view_is_accessible(ua)
     for desk in (ua, lt):
         # Fail on script errors, missing messages and CSP violations. Ignore the browser's own log of 4xx responses.

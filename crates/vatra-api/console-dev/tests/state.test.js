@@ -78,19 +78,25 @@ test('the duty contact is the one on shift, with the strictest label of its peop
         ...desk,
         role: 'technical',
         shifts: [
-          { ...shift, person: 'Jonas', duty: 'backup' },
+          { ...shift, person: 'jonas', duty: 'backup' },
+          { ...shift, person: 'Rasa', duty: 'backup' },
           { ...shift, person: 'ona' },
         ],
       },
-      ona: { name: 'Ona', tlp: 'amber', phones: [{ number: '+3' }] },
+      ona: { name: 'Ona', tlp: 'amber', phones: [{ number: '+4', usage: 'fax' }, { number: '+3' }] },
+      jonas: { name: 'Jonas', tlp: 'green', phones: [{ number: '+5' }, { number: '+1' }] },
     }),
   );
   const { people, phones, number, tlp } = onDuty('LT');
   assert.deepEqual(
     people.map(person => person.name),
-    ['Ona', 'Jonas'],
+    ['Ona', 'Jonas', 'Rasa'],
   );
-  assert.deepEqual([number, phones[0].number, tlp], ['+3', '+2', 'amber']);
+  assert.deepEqual([number, tlp], ['+3', 'amber']);
+  assert.deepEqual(
+    phones.map(phone => phone.number),
+    ['+3', '+2', '+1', '+5', '+4'],
+  );
   assert.equal(onDuty('PL').number, null);
 });
 

@@ -2,7 +2,10 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { NOW, addAlert, minutesAgo } from './fixtures.js';
 import { label, t } from '../../console/js/i18n.js';
+import { shortcutOf } from '../../console/js/keyboard.js';
 import { textOf } from '../../console/js/language.js';
+import { parseBlocks } from '../../console/js/markdown.js';
+import { dialString, firstGap } from '../../console/js/phones.js';
 import { externalTitle } from '../../console/js/marking.js';
 import { formatDuration, formatTime, localTime, now, setClock } from '../../console/js/time.js';
 
@@ -27,6 +30,7 @@ test('a time has a weekday or a date unless it is today', () => {
   assert.equal(formatTime(minutesAgo(5)), '11:55');
   assert.match(formatTime(minutesAgo(1440)), /^Tue.* 12:00$/);
   assert.match(formatTime(minutesAgo(7 * 1440)), /^25 Feb.* 12:00$/);
+  assert.match(formatTime('2021-08-03T09:30:00Z'), /^3 Aug 2021.* 09:30$/);
   assert.equal(formatDuration(245 * 60000), '4 h 05');
 });
 
@@ -45,4 +49,61 @@ test('the clock follows the node, except within the resolution of the Date heade
     setClock(time);
     assert.equal(now(), expected);
   }
+});
+
+test('shortcuts work on Cyrillic, Lithuanian, French and Dvorak layouts', () => {
+  for (const [key, code, shiftKey, expected] of [
+    ['ф', 'KeyA', false, 'a'],
+    ['Ф', 'KeyA', true, 'A'],
+    ['.', 'Slash', false, '/'],
+    [',', 'Slash', true, '?'],
+    ['?', 'Digit7', true, '?'],
+    ['ą', 'Digit1', false, '1'],
+    ['a', 'KeyQ', false, 'a'],
+    [',', 'KeyM', false, ','],
+    ['l', 'KeyP', false, 'l'],
+    ['Escape', 'Escape', false, 'Escape'],
+  ]) {
+    assert.equal(shortcutOf({ key, code, shiftKey }), expected);
+  }
+});
+
+test('Markdown keeps lines, step numbers and years', () => {
+  const text = '# Steps\r\n3. Block it.\n7) Report it.\n2021. A year\nnext line\n\n- a\n```yara\n- b\n\n```\nend';
+  assert.deepEqual(parseBlocks(text), [
+    { kind: 'heading', lines: [{ text: 'Steps' }] },
+    {
+      kind: 'numbered',
+      lines: [
+        { text: 'Block it.', number: 3 },
+        { text: 'Report it.', number: 7 },
+      ],
+    },
+    { kind: 'paragraph', lines: [{ text: '2021. A year' }, { text: 'next line' }] },
+    { kind: 'bullets', lines: [{ text: 'a' }] },
+    { kind: 'code', lines: [{ text: '- b' }, { text: '' }] },
+    { kind: 'paragraph', lines: [{ text: 'end' }] },
+  ]);
+});
+
+test('a number is dialled without separators or a national prefix, but with its extension', () => {
+  assert.deepEqual(['+370 (5) 555-0100', '+44 (0)20 7946 0000', '+1 555 0100, 12#'].map(dialString), [
+    '+37055550100',
+    '+442079460000',
+    '+15550100,12#',
+  ]);
+});
+
+test('a coverage gap is the first period without a shift', () => {
+  const at = hours => NOW + hours * 3600000;
+  const gap = (...shifts) =>
+    firstGap(
+      shifts.map(([from, to]) => ({ from: minutesAgo(-60 * from), to: minutesAgo(-60 * to) })),
+      NOW,
+      at(24),
+    );
+  assert.equal(gap([8, 30], [-4, 8], [1, 2], [40, 50]), null);
+  assert.deepEqual(gap([-4, 8], [10, 30]), { from: at(8), to: at(10) });
+  assert.deepEqual(gap([-4, 8]), { from: at(8), to: null });
+  assert.deepEqual(gap([-9, -1], [2, 30]), { from: NOW, to: at(2) });
 });

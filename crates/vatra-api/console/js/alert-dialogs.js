@@ -5,6 +5,7 @@ import { h, kbd, separated, setChildren } from './dom.js';
 import { isStaleWrite, messageOf, request } from './api.js';
 import { errorLine, openDialog } from './dialog.js';
 import { newKey } from './draft.js';
+import { shortcutOf } from './keyboard.js';
 import { ASSESSMENTS, SIGHTING_KINDS } from './enums.js';
 import { label, rich, t } from './i18n.js';
 import { statusIcon, statusLabel } from './icons.js';
@@ -124,7 +125,7 @@ export function openResponseDialog(alert, onClose) {
   dialog.addEventListener('keydown', event => {
     // Otherwise the page would handle the digit as a navigation shortcut once the dialog has closed.
     event.stopPropagation();
-    const assessment = ASSESSMENTS[Number(event.key) - 1];
+    const assessment = ASSESSMENTS[Number(shortcutOf(event)) - 1];
     if (assessment) {
       event.preventDefault();
       respond(assessment);

@@ -1,6 +1,7 @@
 // Sidebar of the alert page: delivery status, history and the remaining fields.
 
 import { fullNameOf, isUnreachable, members, nameOf, onDuty, otherMembers, unreachableLabel } from './state.js';
+import { phoneLink } from './phones.js';
 import { h, separated } from './dom.js';
 import { formatList, label, rich, t } from './i18n.js';
 import { statusLabel } from './icons.js';
@@ -35,7 +36,7 @@ export function deliverySection(alert, reach) {
       'p',
       { class: 'call hatch-edge', 'data-label': tlp },
       h('b', number ? t('delivery.call', { member }) : t('delivery.noPhone', { member })),
-      number && h('a', { class: 'number', href: '#/roster' }, number),
+      number && phoneLink(number, 'number'),
       h(
         'small',
         separated(

@@ -10,7 +10,8 @@ import state, {
   readOnlyReason,
   withDefaults,
 } from './state.js';
-import { h, kbd, markdown, patch, required, setChildren } from './dom.js';
+import { h, kbd, patch, required, setChildren } from './dom.js';
+import { markdown } from './markdown.js';
 import { openEndDialog, openResponseDialog } from './alert-dialogs.js';
 import { alertHeader } from './alert-header.js';
 import { deliverySection, detailsSection, historySection } from './alert-sidebar.js';
@@ -164,9 +165,9 @@ export function openAlert(main, id) {
           'section',
           { class: 'todo' },
           h('h2', t('field.instruction')),
-          h('div', { lang: alert.lang }, markdown(alert.instruction)),
+          h('div', { class: 'markdown', lang: alert.lang }, markdown(alert.instruction)),
         ),
-      text.body && h('section', { class: 'prose', lang: text.lang }, markdown(text.body)),
+      text.body && h('section', { class: 'prose markdown', lang: text.lang }, markdown(text.body)),
       responseTable(alert, reach, memberOrder),
     );
     indicators.update(etag);

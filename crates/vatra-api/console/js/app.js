@@ -5,6 +5,7 @@ import { h, kbd, required, setChildren, svg } from './dom.js';
 import { alarmState, openAlarmSettings, raiseAlarm, remind, resumeAudioOnInput } from './alarm.js';
 import { openAlert } from './alert.js';
 import { NetworkError, messageOf } from './api.js';
+import { shortcutOf } from './keyboard.js';
 import { openBoard } from './board.js';
 import { clearFilters, searchBoard } from './filters.js';
 import { openForm } from './form.js';
@@ -266,8 +267,9 @@ document.addEventListener('keydown', event => {
     }
     return;
   }
-  if (!hasShortcuts && event.key.length === 1) return;
-  const handler = view?.keys?.[event.key] ?? SHORTCUTS[event.key];
+  const key = shortcutOf(event);
+  if (!hasShortcuts && key.length === 1) return;
+  const handler = view?.keys?.[key] ?? SHORTCUTS[key];
   if (!handler) return;
   event.preventDefault();
   handler();

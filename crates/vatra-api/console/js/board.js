@@ -96,8 +96,7 @@ export function openBoard(main, _, search) {
     scroll,
     readout,
   );
-  // Reserve space for the title. With many members, the table scrolls horizontally.
-  list.table.style.minWidth = `${40 + columns.length * 2.65}rem`;
+  list.table.style.setProperty('--members', String(columns.length));
   scroll.append(list.table, empty);
   setChildren(main, board);
 
@@ -359,7 +358,9 @@ export function openBoard(main, _, search) {
     // Otherwise the dialog would open for another alert than the selected one.
     if (found.result?.ended.has(current ?? '')) return toast(t('board.inactive'));
     const alerts = ids().flatMap(id => state.alerts.get(id) ?? []);
-    openResponseDialog(state.alerts.get(current ?? '') ?? alerts.find(isUnacknowledged) ?? alerts[0], focusCurrent);
+    // A filter may have hidden the selected alert.
+    const selected = alerts.find(alert => alert.id === current);
+    openResponseDialog(selected ?? alerts.find(isUnacknowledged) ?? alerts[0], focusCurrent);
   }
 
   /** @type {HTMLElement | null} */

@@ -147,20 +147,3 @@ export const kbd = text => h('kbd', text);
  * @param {string} line
  */
 export const inlineCode = line => line.split('`').map((part, index) => (index % 2 ? h('code', part) : part));
-
-/**
- * Renders a Markdown subset: paragraphs, lists and inline code. Links stay plain text, as they may be malicious.
- * @param {string} text
- */
-export function markdown(text) {
-  return (text ?? '').split(/\n{2,}/).map(block => {
-    const lines = block.split('\n');
-    const isList = lines.every(line => /^[-*] /.test(line));
-    return isList
-      ? h(
-          'ul',
-          lines.map(line => h('li', inlineCode(line.slice(2)))),
-        )
-      : h('p', inlineCode(lines.join(' ')));
-  });
-}

@@ -17,11 +17,14 @@ import { label, rich, t } from './i18n.js';
 import { tlpBadge } from './icons.js';
 import { languageName, textOf } from './language.js';
 import { isRestricted } from './marking.js';
+import { dialString, firstGap, phoneLink } from './phones.js';
 import { DAY_MS, formatTime, localTime, now } from './time.js';
 import { toast } from './toast.js';
 
 /** A contact that was last verified longer ago than this is highlighted. */
 const STALE_MS = 90 * DAY_MS;
+/** A gap in on-call coverage is shown if it starts within this time. */
+const GAP_NOTICE_MS = 3 * DAY_MS;
 /** Maximum number of undelivered alerts listed per member. */
 const LISTED_ALERTS_MAX = 4;
 /** If more members than this are unreachable, only those with undelivered alerts get a callout. */
@@ -41,7 +44,7 @@ const PRINT_COLUMNS = [t('sheet.callLog'), t('sheet.undelivered')];
 async function copyNumber(number) {
   if (!number) return;
   try {
-    await navigator.clipboard.writeText(number.replace(/[^+\d]/g, ''));
+    await navigator.clipboard.writeText(dialString(number));
     toast(t('roster.copied', { number }));
   } catch {
     toast(t('roster.copyFailed', { number }));
@@ -53,6 +56,20 @@ function localTimeCell({ tz }) {
   const local = localTime(tz);
   if (!local) return '–';
   return [h('b', local.time), h('small', local.isNight ? t('roster.night', { offset: local.offset }) : local.offset)];
+}
+
+/**
+ * Warns of the next period in which none of a member's contacts has a shift. A member without shifts gets no warning.
+ * The warning is not printed, because it may derive from contacts with a stricter label than the row.
+ * @param {Contact} contact
+ */
+function gapNotice({ owner }) {
+  const shifts = [...state.contacts.values()].filter(item => item.owner === owner).flatMap(item => item.shifts ?? []);
+  const start = now();
+  const gap = shifts.length > 0 && firstGap(shifts, start, start + GAP_NOTICE_MS);
+  if (!gap) return null;
+  const [from, to] = [gap.from === start ? t('time.now') : formatTime(gap.from), formatTime(gap.to)];
+  return h('small', { class: 'stale gap' }, gap.to ? t('roster.gap', { from, to }) : t('roster.openGap', { from }));
 }
 
 /**
@@ -72,8 +89,8 @@ function shiftCell(contact, { people: [first, second] }) {
  * @param {string} member
  * @param {Duty} duty
  */
-const phoneCell = (member, { number, phones }) => [
-  h('span', { class: 'number' }, number),
+const phoneCell = (member, { phones: [{ number, comment }] }) => [
+  phoneLink(number, 'number'),
   h(
     'button',
     {
@@ -83,24 +100,30 @@ const phoneCell = (member, { number, phones }) => [
     },
     t('roster.copy'),
   ),
-  phones[0].comment && h('small', phones[0].comment),
+  comment && h('small', comment),
 ];
 
 /**
- * Lists other phone numbers and radio first. Channels that need the internet come last and are not printed.
+ * Lists the other phone numbers in calling order, then radio. Channels that need the internet come last and are not printed.
  * @param {Contact} contact
  * @param {Duty} duty
  */
 function channelsCell(contact, { phones }) {
   /**
    * @param {string} name
-   * @param {string} address
+   * @param {Child} address
    * @param {boolean} [isOnline]
    */
   const channel = (name, address, isOnline) => h('p', { class: isOnline && 'online' }, h('small', name), address);
   const chats = [...(contact.chat ?? [])].sort((a, b) => Number(b.service === 'radio') - Number(a.service === 'radio'));
   return [
-    phones.slice(1).map(phone => channel(label('phoneUsage', phone.usage ?? 'voice'), phone.number)),
+    phones.slice(1).map(({ person, usage, number }) => {
+      const kind = label('phoneUsage', usage ?? 'voice');
+      return channel(
+        person ? t('roster.phoneOf', { person, kind }) : kind,
+        usage === 'fax' ? number : phoneLink(number),
+      );
+    }),
     chats.map(chat => channel(label('chatService', chat.service), chat.address, chat.service !== 'radio')),
     (contact.emails ?? []).slice(0, 1).map(email => channel(t('roster.email'), email.address, true)),
   ];
@@ -149,7 +172,7 @@ function row(member) {
     contact
       ? [
           h('td', { class: 'local-time' }, localTimeCell(contact)),
-          h('td', restriction(duty), shiftCell(contact, duty)),
+          h('td', restriction(duty), shiftCell(contact, duty), gapNotice(contact)),
           h('td', { class: 'phone' }, phoneCell(member, duty)),
           h('td', { class: 'channels' }, channelsCell(contact, duty)),
           h('td', (contact.languages ?? []).map(languageName).join(', ')),
@@ -191,7 +214,7 @@ function callout(code) {
       h('p', unreachableLabel(code)),
       h('p', advice),
     ),
-    h('p', { class: 'big' }, number),
+    h('p', { class: 'big' }, number && phoneLink(number)),
     h(
       'div',
       h('h3', alerts.length ? t('roster.undelivered') : t('roster.allDelivered')),

@@ -210,8 +210,8 @@ export const receivedAt = alert => alert.received_at ?? alert.issued_at;
 export const undeliveredTo = member => realAlerts().filter(alert => progressOf(alert, member).mark === 'missing');
 
 /**
- * Returns a member's current duty contact, the people on shift, its phone numbers in calling order, and the strictest
- * TLP label of these.
+ * Returns a member's current duty contact, the people on shift, all their phone numbers in calling order, and the
+ * strictest TLP label of these.
  * @param {string} member
  */
 export function onDuty(member) {
@@ -231,17 +231,27 @@ export function onDuty(member) {
     .filter(item => item.owner === member && item.phones?.length && isValid(item))
     .sort((a, b) => rank(a) - rank(b))
     .at(0);
+  /** @param {Api<'Phone'>} phone */
+  const phoneRank = phone => PHONE_CALL_ORDER.indexOf(phone.usage ?? 'voice') + 1 || PHONE_CALL_ORDER.length + 1;
+  /**
+   * @param {Contact | undefined} item
+   * @param {string} [person]
+   */
+  const phonesOf = (item, person) =>
+    [...(item?.phones ?? [])].sort((a, b) => phoneRank(a) - phoneRank(b)).map(phone => ({ ...phone, person }));
   const people = currentShifts(contact)
     .sort((a, b) => Number(a.duty === 'backup') - Number(b.duty === 'backup'))
     .map(({ person, to }) => {
       const entry = state.contacts.get(person);
-      return { name: entry?.name ?? person, tlp: entry?.tlp, to, number: entry?.phones?.at(0)?.number ?? null };
+      return { name: entry?.name ?? person, tlp: entry?.tlp, to, phones: phonesOf(entry, entry?.name) };
     });
-  /** @param {Api<'Phone'>} phone */
-  const phoneRank = phone => PHONE_CALL_ORDER.indexOf(phone.usage ?? 'voice') + 1 || PHONE_CALL_ORDER.length + 1;
-  const phones = [...(contact?.phones ?? [])].sort((a, b) => phoneRank(a) - phoneRank(b));
+  const [first, ...others] = people.map(person => person.phones);
+  // The person on shift, then the desk, then the backups. Nobody answers a fax, so fax numbers come last.
+  const phones = [...(first ?? []), ...phonesOf(contact), ...others.flat()]
+    .filter((phone, index, all) => all.findIndex(other => other.number === phone.number) === index)
+    .sort((a, b) => Number(a.usage === 'fax') - Number(b.usage === 'fax'));
   const tlp = strictestTlp([contact, ...people].map(item => item?.tlp));
-  return { contact, people, phones, tlp, number: people[0]?.number ?? phones.at(0)?.number ?? null };
+  return { contact, people, phones, tlp, number: phones.at(0)?.number ?? null };
 }
 
 // Changes are batched. After a render, the next one is delayed by as long as that render took, so that a burst of a

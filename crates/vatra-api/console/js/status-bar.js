@@ -53,7 +53,9 @@ function escalation() {
     number,
   } = onDuty(ownMember());
   if (!next) return rich('statusBar.escalateToBackup');
-  return rich('statusBar.escalate', { contact: [next.name, next.number ?? number].filter(Boolean).join(', ') });
+  return rich('statusBar.escalate', {
+    contact: [next.name, next.phones.at(0)?.number ?? number].filter(Boolean).join(', '),
+  });
 }
 
 const drills = () =>

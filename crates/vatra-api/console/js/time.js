@@ -22,7 +22,8 @@ export function setClock(time) {
 export const pad = number => String(number).padStart(2, '0');
 
 /**
- * Formats a time as `14:02`. Adds the weekday if it is not today, or the date if it is six or more days away.
+ * Formats a time as `14:02`. Adds the weekday if it is not today, the date if it is six or more days away, and the
+ * year if it is not the current one.
  * @param {string | number | Date | null | undefined} timestamp
  */
 export function formatTime(timestamp) {
@@ -30,8 +31,10 @@ export function formatTime(timestamp) {
   const at = new Date(timestamp);
   const time = `${pad(at.getUTCHours())}:${pad(at.getUTCMinutes())}`;
   if (at.toISOString().slice(0, 10) === new Date(now()).toISOString().slice(0, 10)) return time;
+  const year = at.getUTCFullYear() === new Date(now()).getUTCFullYear() ? undefined : 'numeric';
   /** @type {Intl.DateTimeFormatOptions} */
-  const style = Math.abs(now() - at.getTime()) < 6 * DAY_MS ? { weekday: 'short' } : { day: 'numeric', month: 'short' };
+  const style =
+    Math.abs(now() - at.getTime()) < 6 * DAY_MS ? { weekday: 'short' } : { day: 'numeric', month: 'short', year };
   return t('time.dayAndTime', { day: at.toLocaleDateString(LOCALE, { ...style, timeZone: 'UTC' }), time });
 }
 
