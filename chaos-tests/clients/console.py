@@ -395,7 +395,8 @@ def incident_on_a_phone(ua, lt):
     expect_no_overflow("the alert")
     ua.check_accessibility("an alert on a phone")
 
-    # The A key of a Ukrainian layout.
+    # The A key of a Ukrainian layout. Shortcuts do not apply while the search field has the focus.
+    ua.run("document.activeElement.blur()")
     ua.command("Input.dispatchKeyEvent", type="keyDown", key="ф", code="KeyA")
     ua.find("dialog[open]")
     expect_no_overflow("the response dialog")

@@ -34,7 +34,7 @@ ENUM_GROUPS = {
     "URGENCIES": "urgency",
 }
 # Capitalised literals that are not translated: key names, HTTP headers and a browser API.
-UNTRANSLATED = {"Ctrl Enter", "Enter", "Esc", "Escape", "Content-Type", "Idempotency-Key", "If-Match", "Notification"}
+UNTRANSLATED = {"Ctrl Enter", "Enter", "Esc", "Escape", "Slash", "Content-Type", "Idempotency-Key", "If-Match", "Notification"}
 
 # The formatter uses double quotes for a string that contains an apostrophe.
 STRING = r"""(?:'(?:[^'\\\n]|\\.)*'|"(?:[^"\\\n]|\\.)*")"""
