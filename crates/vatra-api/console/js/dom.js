@@ -145,5 +145,7 @@ export const kbd = text => h('kbd', text);
 /**
  * Renders a line in which backticks delimit code.
  * @param {string} line
+ * @param {(text: string) => Child} [renderText] Renders the text outside the backticks.
  */
-export const inlineCode = line => line.split('`').map((part, index) => (index % 2 ? h('code', part) : part));
+export const inlineCode = (line, renderText = text => text) =>
+  line.split(/`([^`]+)`/).map((part, index) => (index % 2 ? h('code', part) : renderText(part)));

@@ -1,7 +1,7 @@
 // Renders the Markdown subset of alert text: paragraphs, headings, lists, code and bold text. Line breaks are kept,
 // because people paste one indicator per line. Links, images and HTML stay plain text, as they may be malicious.
 
-import { h } from './dom.js';
+import { h, inlineCode } from './dom.js';
 
 /** Larger numbers are not list markers, so that a line can start with a year. */
 const LIST_ITEM = /^(?:[-*]|(\d{1,3})[.)]) +(.*)/s;
@@ -52,7 +52,7 @@ export function parseBlocks(text) {
 const bold = text => text.split(BOLD).map((part, index) => (index % 2 ? h('b', part) : part));
 
 /** @param {string} line */
-const inline = line => line.split(/`([^`]+)`/).map((part, index) => (index % 2 ? h('code', part) : bold(part)));
+const inline = line => inlineCode(line, bold);
 
 /** @param {Block} block */
 function render({ kind, lines }) {

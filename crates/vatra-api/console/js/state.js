@@ -246,7 +246,7 @@ export function onDuty(member) {
       return { name: entry?.name ?? person, tlp: entry?.tlp, to, phones: phonesOf(entry, entry?.name) };
     });
   const [first, ...others] = people.map(person => person.phones);
-  // The person on shift, then the desk, then the backups. Nobody answers a fax, so fax numbers come last.
+  // Calling order: the person on shift, the desk, the backups, then all fax numbers.
   const phones = [...(first ?? []), ...phonesOf(contact), ...others.flat()]
     .filter((phone, index, all) => all.findIndex(other => other.number === phone.number) === index)
     .sort((a, b) => Number(a.usage === 'fax') - Number(b.usage === 'fax'));

@@ -60,7 +60,7 @@ struct Indexes {
     read_to: Position,
     /// An upper bound of the keys in either index.
     key_max: u64,
-    /// The earliest time for the next reconciliation that nobody is waiting for.
+    /// The earliest time for the next background reconciliation. Purges are not rate-limited.
     reconcile_after: Instant,
     verified_at: Instant,
     /// Whether a sealed alert has been left out for lack of memory.
@@ -277,7 +277,7 @@ impl Indexer {
         Ok(())
     }
 
-    /// Pauses if the node is importing or catching up and nobody is waiting. Returns `false` if the index is closed.
+    /// Throttles indexing during an import or catch-up, unless urgent work is pending. Returns `false` once closed.
     fn yield_to_ingestion(&mut self, worked: Duration) -> bool {
         let (search, now) = (&self.shared.search, (Instant::now(), *self.shared.durable.borrow()));
         let (since, from) = self.load_sample;
