@@ -21,7 +21,7 @@ pub use alert_patch::AlertPatch;
 pub use contact::{ContactDraft, ContactPatch};
 pub use parts::{AlertChanges, AlertCreates, StoredPart};
 pub use patched::{Patched, SetPatch};
-pub use response::{AcknowledgementDraft, ResponseDraft};
+pub use response::{AcknowledgementDraft, CommentDraft, ResponseDraft};
 
 #[cfg(test)]
 mod tests;

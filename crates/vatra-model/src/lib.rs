@@ -88,6 +88,7 @@ pub mod view;
 pub mod erasure;
 pub mod event;
 pub mod exercise;
+pub mod file;
 pub mod fork;
 pub mod frontier;
 pub mod wire;

@@ -1,4 +1,5 @@
-//! Parts: records that hold the indicators that do not fit in the core of an alert.
+//! Parts: records that hold the indicators that do not fit in the core of an alert, or the content of its
+//! attachments ([`crate::file`]).
 //!
 //! The core lists the indicator count of each part, grouped by the member that created it. Part ids are derived from
 //! that list, so no index of parts is needed. A part that the core does not list is not part of the alert.
@@ -14,13 +15,16 @@ use crate::ids::{MemberCode, RecordId};
 pub struct PartName {
     /// Alert that the part belongs to.
     pub alert: RecordId,
-    /// Number among the parts of the same owner, starting at 1.
+    /// Hash of the file of which the part holds a chunk, or `None` if it holds indicators.
+    pub file: Option<[u8; 32]>,
+    /// Number among the parts of the same owner and file, starting at 1.
     pub number: u16,
 }
 
 impl fmt::Display for PartName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "part:{}:{}", self.alert, self.number)
+        write!(f, "part:{}:{}", self.alert, self.number)?;
+        self.file.iter().try_for_each(|file| write!(f, ":{}", hex::encode(file)))
     }
 }
 
@@ -36,7 +40,11 @@ impl PartName {
     pub fn from_id_source(id_source: &IdSource) -> Option<PartName> {
         let IdSource::External(text) = id_source else { return None };
         let (alert, number) = text.strip_prefix("part:")?.split_once(':')?;
-        let name = PartName { alert: alert.parse().ok()?, number: number.parse().ok()? };
+        let (number, file) = match number.split_once(':') {
+            Some((number, file)) => (number, Some(hex::FromHex::from_hex(file).ok()?)),
+            None => (number, None),
+        };
+        let name = PartName { alert: alert.parse().ok()?, file, number: number.parse().ok()? };
         (name.number > 0 && name.to_string() == *text).then_some(name)
     }
 }
@@ -76,7 +84,7 @@ mod tests {
 
     #[test]
     fn only_canonical_part_names_parse() {
-        let name = PartName { alert: RecordId([0xab; 16]), number: 7 };
+        let name = PartName { alert: RecordId([0xab; 16]), file: None, number: 7 };
         assert_eq!(name.to_string(), format!("part:{}:7", "ab".repeat(16)));
         assert_eq!(PartName::from_id_source(&name.id_source()), Some(name));
         let id = "ab".repeat(16);

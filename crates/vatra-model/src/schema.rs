@@ -41,6 +41,8 @@ pub const INDICATORS_TOTAL_MAX: usize = 20_000;
 pub const ELEMENTS_MAX: usize = 200;
 /// Maximum number of sightings in one response. Further sightings belong in another alert or an attachment.
 pub const SIGHTINGS_MAX: usize = 2000;
+/// Maximum number of comments of one member on one alert.
+pub const COMMENTS_MAX: usize = 500;
 /// Maximum count of one sighting (STIX 2.1, section 4.14).
 pub const SIGHTING_COUNT_MAX: u64 = 999_999_999;
 /// Maximum confidence, as a percentage.
@@ -154,6 +156,7 @@ const ALERT: &[(&str, Rule)] = &[
     ("countries", ADD_WINS),
     ("effective", NEWEST),
     ("expires", LATEST),
+    ("files", GROW_ONLY),
     ("handling", ADD_WINS),
     ("indicators", ADD_WINS),
     ("instruction", NEWEST),
@@ -179,8 +182,13 @@ const ALERT: &[(&str, Rule)] = &[
     ("vulnerabilities", ADD_WINS),
 ];
 
-const PART: &[(&str, Rule)] =
-    &[("indicators", ADD_WINS), ("issued_at", IMMUTABLE), ("modified_at", NEWEST), ("source_states", ADD_WINS)];
+const PART: &[(&str, Rule)] = &[
+    ("content", IMMUTABLE),
+    ("indicators", ADD_WINS),
+    ("issued_at", IMMUTABLE),
+    ("modified_at", NEWEST),
+    ("source_states", ADD_WINS),
+];
 
 const RESPONSE: &[(&str, Rule)] = &[
     ("acknowledged", LATEST),
@@ -190,6 +198,8 @@ const RESPONSE: &[(&str, Rule)] = &[
     ("assessment", NEWEST),
     ("assistance", NEWEST),
     ("assistance_text", NEWEST),
+    ("cleared", ADD_WINS),
+    ("comments", GROW_ONLY),
     ("contact", NEWEST),
     ("impact", NEWEST),
     ("modified_at", NEWEST),

@@ -294,6 +294,20 @@ impl Listing {
         Some(&self.rows[slot]).filter(|row| !row.is_hidden)
     }
 
+    /// Like [`Listing::created_at`] for each of `positions`, which are in descending order. Nearby rows are found faster.
+    pub fn created_at_each<'a>(&'a self, positions: &'a [Position]) -> impl Iterator<Item = &'a ListRow> {
+        let mut rest = &self.rows[..];
+        positions.iter().filter_map(move |position| {
+            // Positions are distinct, so the row is at most this far from the end.
+            let distance = usize::try_from(rest.last()?.created.0.checked_sub(position.0)?).unwrap_or(usize::MAX);
+            let start = (rest.len() - 1).saturating_sub(distance);
+            let slot = start + rest[start..].binary_search_by_key(position, |row| row.created).ok()?;
+            let row = &rest[slot];
+            rest = &rest[..slot];
+            Some(row).filter(|row| !row.is_hidden)
+        })
+    }
+
     /// Returns the rows created after `after`, oldest first, including hidden and withheld rows.
     pub fn all_after(&self, after: Position) -> impl Iterator<Item = &ListRow> {
         self.rows[self.rows.partition_point(|row| row.created <= after)..].iter()

@@ -11,12 +11,12 @@ use vatra_model::schema::alert_elements::Indicator;
 use vatra_model::schema::response_elements::Sighting;
 use vatra_model::view::AlertView;
 
-use crate::terms::{LENGTH_MARKER_BYTES, containers, encode, network_of};
+use crate::terms::{LENGTH_MARKER_BYTES, containers, encode, encode_link, network_of};
 use crate::words::normalize;
 
 /// Name of the analyser. It is part of the schema, so raising its number rebuilds existing indexes. Raise it with every
 /// change to the terms of a document.
-pub(crate) const ANALYZER: &str = "vatra-1";
+pub(crate) const ANALYZER: &str = "vatra-2";
 
 pub(crate) const KEY_NAME: &str = "key";
 pub(crate) const VERSION_NAME: &str = "version";
@@ -25,7 +25,7 @@ pub(crate) const KEY: Field = Field::from_field_id(0);
 const VERSION: Field = Field::from_field_id(1);
 /// The words of all text.
 pub(crate) const TEXT: Field = Field::from_field_id(2);
-/// The values of the indicators, and the length markers of addresses and networks.
+/// The values of the indicators, the length markers of addresses and networks, and the links to other alerts.
 pub(crate) const VALUES: Field = Field::from_field_id(3);
 /// The hosts and parent domains of the indicators.
 pub(crate) const CONTAINERS: Field = Field::from_field_id(4);
@@ -81,6 +81,8 @@ pub(crate) fn build(key: u64, version: u32, alert: &AlertView) -> (TantivyDocume
     texts.extend([&alert.body, &alert.instruction, &alert.serial, &alert.external_id].into_iter().flatten());
     texts.extend(alert.translations.values().flat_map(|text| text.body.iter().chain([&text.title])));
     texts.extend(alert.vulnerabilities.iter().chain(alert.timeline.iter().map(|entry| &entry.text)));
+    texts.extend(alert.comments().into_iter().map(|(_, comment)| &comment.text));
+    texts.extend(alert.attachments.iter().map(|file| &file.name));
 
     let sighted = BTreeSet::from_iter(sighted_indicators(alert).into_iter().map(|(.., indicator)| &indicator.iid));
     // Each term maps to whether any of its indicators is for detection, and whether any has a sighting.
@@ -105,6 +107,7 @@ pub(crate) fn build(key: u64, version: u32, alert: &AlertView) -> (TantivyDocume
             containers(value).iter().for_each(|container| add(CONTAINERS, container));
         }
     }
+    markers.extend(alert.related.iter().chain(&alert.supersedes).copied().map(encode_link));
     markers.iter().for_each(|marker| document.add_bytes(VALUES, marker));
     for ((field, term), (is_for_detection, is_sighted)) in terms {
         bytes += 2 * term.len();

@@ -2,13 +2,15 @@
 //!
 //! tantivy's parser rejects apostrophes, URLs and IPv6 addresses, so queries are built directly.
 
+use vatra_model::RecordId;
+
 use crate::{Value, words};
 
 /// A conjunction of words, phrases, prefixes and indicator values. An empty query matches nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Query(pub(crate) Vec<Clause>);
 
-/// A condition that is met if either the words or the value are found.
+/// A condition that is met if the words, the value or the link are found.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Clause {
     /// Words that must be adjacent and in this order.
@@ -16,6 +18,7 @@ pub(crate) struct Clause {
     /// Whether the last word is a prefix.
     pub(crate) is_prefix: bool,
     pub(crate) value: Option<Value>,
+    pub(crate) link: Option<RecordId>,
 }
 
 impl Query {
@@ -37,14 +40,19 @@ impl Query {
 
     /// Requires an indicator that is `value`, covers it or is within it.
     pub fn and_indicator(&mut self, value: Value) {
-        self.0.push(Clause { words: Vec::new(), is_prefix: false, value: Some(value) });
+        self.0.push(Clause { words: Vec::new(), is_prefix: false, value: Some(value), link: None });
+    }
+
+    /// Requires that the alert lists `alert` as related or as superseded.
+    pub fn and_link_to(&mut self, alert: RecordId) {
+        self.0.push(Clause { words: Vec::new(), is_prefix: false, value: None, link: Some(alert) });
     }
 
     fn and_term(&mut self, term: &str, is_prefix: bool) {
         let (term, is_prefix) = term.strip_suffix('*').map_or((term, is_prefix), |term| (term, true));
         let (words, value) = (words::split(term), Value::detect(term));
         if !words.is_empty() || value.is_some() {
-            self.0.push(Clause { words, is_prefix, value });
+            self.0.push(Clause { words, is_prefix, value, link: None });
         }
     }
 }

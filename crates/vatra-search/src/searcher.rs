@@ -19,7 +19,7 @@ use vatra_model::observable::Observable;
 use crate::document::{CONTAINERS, CONTEXT, KEY_NAME, SIGHTED, TEXT, VALUES, VERSION_NAME, qualified};
 use crate::index::guarded;
 use crate::query::Clause;
-use crate::terms::{LENGTH_MARKER_BYTES, containers, encode, encode_address, network_of};
+use crate::terms::{LENGTH_MARKER_BYTES, containers, encode, encode_address, encode_link, network_of};
 use crate::{IndexError, Query, Relation, Value};
 
 /// Maximum number of words in one segment to which the prefix at the end of a phrase is expanded. A prefix that matches
@@ -151,7 +151,8 @@ impl Searcher {
     }
 
     fn translate(&self, clause: &Clause, lookup: &mut Lookup<'_>) -> Result<Box<dyn EngineQuery>, IndexError> {
-        let mut alternatives = Vec::new();
+        let link = clause.link.map(|alert| Term::from_field_bytes(VALUES, &encode_link(alert)));
+        let mut alternatives = Vec::from_iter(link.map(|term| phrase(vec![term])));
         for probe in clause.value.as_ref().map(|value| lookup.probes(value)).transpose()?.unwrap_or_default() {
             let term = |bytes: &[u8]| Term::from_field_bytes(probe.field, bytes);
             alternatives.push(match &probe.last {

@@ -7,6 +7,7 @@
 use std::net::IpAddr;
 
 use ipnet::IpNet;
+use vatra_model::RecordId;
 use vatra_model::observable::{Observable, endpoint};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -75,6 +76,11 @@ pub(crate) fn encode_address(address: IpAddr, length: u8) -> Vec<u8> {
         IpAddr::V4(address) => [&[4, length], &address.octets()[..]].concat(),
         IpAddr::V6(address) => [&[6, length], &address.octets()[..]].concat(),
     }
+}
+
+/// Returns the term for a link to `alert`.
+pub(crate) fn encode_link(alert: RecordId) -> Vec<u8> {
+    [&[1], &alert.0[..]].concat()
 }
 
 /// Number of bytes in which the term of an address or network states its family and prefix length.

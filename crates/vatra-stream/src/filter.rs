@@ -91,6 +91,7 @@ enum Condition {
     /// An exact external ID, or a prefix followed by `*`.
     ExternalId(String),
     /// Matches active alerts that at least one of these members has not acknowledged at their current severity.
+    /// Bulk alerts need no acknowledgement.
     Awaiting(Vec<MemberCode>),
     /// Bit 0 selects real operations and bit 1 selects exercises.
     Realm(u32),
@@ -239,7 +240,12 @@ impl Filter {
             Condition::Record(accepted) => accepted & bit(summary.record_kind as u8) != 0,
             Condition::Class(accepted) => summary.class.is_some_and(|class| accepted & bit(class as u8) != 0),
             Condition::Text(_) | Condition::ExternalId(_) => true,
-            Condition::Awaiting(_) => is_alert && summary.status == AlertStatus::Active && !summary.is_expired,
+            Condition::Awaiting(_) => {
+                is_alert
+                    && summary.status == AlertStatus::Active
+                    && !summary.is_expired
+                    && summary.class != Some(Class::Bulk)
+            }
         })
     }
 
@@ -304,6 +310,9 @@ struct ViewFields<'a> {
     agency: Option<Cow<'a, str>>,
     #[serde(borrow)]
     team: Option<Cow<'a, str>>,
+    role: Option<String>,
+    #[serde(borrow)]
+    note: Option<Cow<'a, str>>,
     #[serde(borrow, default)]
     vulnerabilities: Vec<Cow<'a, str>>,
     #[serde(default)]
@@ -333,8 +342,9 @@ impl ViewFields<'_> {
     fn contains_text(&self, wanted: &str) -> bool {
         let single =
             [&self.title, &self.body, &self.instruction, &self.name, &self.agency, &self.team, &self.external_id];
-        let texts = single.into_iter().flatten().chain(&self.vulnerabilities);
+        let texts = single.into_iter().flatten().chain(&self.note).chain(&self.vulnerabilities);
         texts.into_iter().any(|text| text.to_lowercase().contains(wanted))
+            || self.role.as_ref().is_some_and(|role| role.contains(&wanted.replace(' ', "-")))
     }
 }
 

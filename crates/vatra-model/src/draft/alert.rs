@@ -292,6 +292,13 @@ impl AlertDraft {
         self.class.unwrap_or(self.severity.class())
     }
 
+    /// Binds each translation that names no source to the draft's title and body.
+    pub fn bind_translations(&mut self) {
+        for translation in self.translations.values_mut() {
+            translation.source.get_or_insert_with(|| Translation::source_of(&self.title, self.body.as_deref()));
+        }
+    }
+
     /// Returns the fingerprint that identifies this version of the alert in its source: a hash of the draft's content.
     #[must_use]
     pub fn source_state(&self) -> SourceState {
@@ -341,7 +348,7 @@ impl AlertDraft {
         ops.text("instruction", self.instruction);
         ops.text("lang", self.lang);
         for (lang, translation) in self.translations {
-            ops.element("translations", lang, &translation);
+            ops.element("translations", lang, &Translation { outdated: false, ..translation });
         }
         ops.enum_value("urgency", self.urgency.map(Urgency::as_str));
         ops.enum_value("certainty", self.certainty.map(Certainty::as_str));

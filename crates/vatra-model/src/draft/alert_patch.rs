@@ -269,6 +269,8 @@ impl AlertPatch {
         if view.exercise.is_none() {
             check::optional(&self.title.as_new(), |title| rules::real_title(title))?;
         }
+        let body = if self.body.is_keep() { view.body.as_ref() } else { self.body.as_new() };
+        let translated = Translation::source_of(self.title.as_new().unwrap_or(&view.title), body.map(String::as_str));
         let mut ops = Ops::default();
         ops.patched("title", self.title, Value::Text);
         ops.patched("severity", self.severity, |value| Value::Text(value.to_string()));
@@ -280,7 +282,7 @@ impl AlertPatch {
         ops.patched("lang", self.lang, Value::Text);
         for (lang, translation) in self.translations {
             match translation {
-                Some(translation) => ops.element("translations", lang, &translation),
+                Some(translation) => ops.element("translations", lang, &translation.bound_to(&translated)),
                 None => ops.remove("translations", lang),
             }
         }

@@ -124,7 +124,7 @@ fn new_parts(
             let remedy = "publish the remaining indicators in another alert, or attach them as a file";
             return Err(DraftError::new(INDICATORS, problem, remedy));
         };
-        let id_source = PartName { alert, number }.id_source();
+        let id_source = PartName { alert, file: None, number }.id_source();
         parts.push(Create {
             kind: RecordKind::Part,
             writers: writers.to_vec(),

@@ -2,6 +2,7 @@
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
 
 use crate::change::{Op, Value};
 use crate::draft::ops::{Ops, time_value};
@@ -10,9 +11,9 @@ use crate::ids::MemberCode;
 use crate::schema::alert_elements::{Element, write_element};
 use crate::schema::check::{self, CheckResult};
 use crate::schema::enums::{Agreement, Assessment, Assistance};
-use crate::schema::response_elements::{Acknowledgement, Advisory, Answered, Impact, Sighting};
+use crate::schema::response_elements::{Acknowledgement, Advisory, Answered, Comment, Impact, Sighting};
 use crate::schema::string_schemas::{Line, ListOrChange, Note};
-use crate::schema::{ELEMENTS_MAX, NOTE_BYTES_MAX, SIGHTINGS_MAX};
+use crate::schema::{COMMENTS_MAX, ELEMENTS_MAX, NOTE_BYTES_MAX, SIGHTINGS_MAX};
 use crate::time::WallMs;
 use crate::view::{AlertView, ResponseView};
 
@@ -24,6 +25,12 @@ pub struct ResponseDraft {
     /// Time at which the alert arrived at this node. Set only by the node, and only in exercises.
     #[serde(skip)]
     pub received_at: Option<WallMs>,
+    /// A comment to append. The API has its own route for this.
+    #[serde(skip)]
+    pub comment: Option<CommentDraft>,
+    /// The topic and value of attention items to clear. See [`ResponseDraft::clearing`].
+    #[serde(skip)]
+    pub cleared: Vec<(String, String)>,
     /// Time at which a person first saw the alert.
     #[serde(skip_serializing_if = "Patched::is_keep")]
     pub seen_at: Patched<WallMs>,
@@ -50,7 +57,7 @@ pub struct ResponseDraft {
     /// The member's opinion of the alert.
     #[serde(skip_serializing_if = "Patched::is_keep")]
     pub agreement: Patched<Agreement>,
-    /// Free-form comment.
+    /// The member's current remark. Each new one is also appended to the comments.
     #[serde(skip_serializing_if = "Patched::is_keep")]
     #[schemars(with = "Option<Note>")]
     pub note: Patched<String>,
@@ -77,7 +84,86 @@ pub struct AcknowledgementDraft {
     pub at: Option<WallMs>,
 }
 
+/// A new comment. See [`Comment`] for the fields.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(missing_docs, reason = "the fields are those of a comment")]
+pub struct CommentDraft {
+    /// If the member has a comment with this id, nothing is written. Derived from the content and time if `None`.
+    pub id: Option<String>,
+    pub by: String,
+    pub to: Option<MemberCode>,
+    pub text: String,
+}
+
+/// Maximum length in bytes of the key of an attention item.
+const ATTENTION_KEY_BYTES_MAX: usize = 96;
+
 impl ResponseDraft {
+    /// Creates a draft that clears the attention items with these keys, each of the form `topic=value`.
+    ///
+    /// # Errors
+    /// Returns an error unless there are 1 to [`ELEMENTS_MAX`] well-formed keys.
+    pub fn clearing(keys: &[String]) -> Result<ResponseDraft, DraftError> {
+        check::count("keys", keys.len(), ELEMENTS_MAX)?;
+        let parse = |key: &String| {
+            let is_plain = key.len() <= ATTENTION_KEY_BYTES_MAX && key.bytes().all(|byte| byte.is_ascii_graphic());
+            let (topic, value) = key.split_once('=').filter(|(topic, _)| is_plain && !topic.is_empty())?;
+            Some((topic.to_owned(), value.to_owned()))
+        };
+        let cleared =
+            keys.iter().map(parse).collect::<Option<std::collections::BTreeMap<_, _>>>().filter(|all| !all.is_empty());
+        let invalid =
+            || DraftError::new("keys", "is empty or has a malformed key", "send the `key` of attention items");
+        Ok(ResponseDraft { cleared: cleared.ok_or_else(invalid)?.into_iter().collect(), ..ResponseDraft::default() })
+    }
+
+    /// Returns the operations that append the comment and clear the attention items, unless that has happened already.
+    ///
+    /// Neither counts as a response to the current version of the alert, so [`into_ops`](Self::into_ops) omits them.
+    ///
+    /// # Errors
+    /// Returns an error if the addressee cannot read the alert, or `member` has reached [`COMMENTS_MAX`].
+    pub fn desk_ops(&self, alert: &AlertView, member: MemberCode, now: WallMs) -> Result<Vec<Op>, DraftError> {
+        let cleared = |topic: &str| alert.responses.get(&member)?.cleared.get(topic);
+        let mut ops = Ops::default();
+        for (topic, value) in self.cleared.iter().filter(|(topic, value)| cleared(topic) != Some(value)) {
+            ops.element("cleared", topic.clone(), value);
+        }
+        // An acknowledgement covers the current severity and instruction, so it replaces what was cleared earlier.
+        for topic in ["severity", "instruction"] {
+            if self.acknowledged.as_new().is_some() && cleared(topic).is_some() {
+                ops.remove("cleared", topic.to_owned());
+            }
+        }
+        if let Some(comment) = self.new_comment(alert, member, now)? {
+            ops.element("comments", comment.id.clone(), &comment);
+        }
+        ops.finish()
+    }
+
+    fn new_comment(&self, alert: &AlertView, member: MemberCode, now: WallMs) -> Result<Option<Comment>, DraftError> {
+        let Some(CommentDraft { id, by, to, text }) = self.comment.clone() else { return Ok(None) };
+        let own = alert.responses.get(&member);
+        let comments = own.map_or(&[][..], |response| &response.comments);
+        let is_same_note = self.note.as_new().is_some() && self.note.as_new() == own.and_then(|own| own.note.as_ref());
+        // A full thread must not prevent the response that the note belongs to.
+        let is_note_dropped = is_same_note || (self.note.as_new().is_some() && comments.len() >= COMMENTS_MAX);
+        if is_note_dropped || comments.iter().any(|comment| Some(&comment.id) == id.as_ref()) {
+            return Ok(None);
+        }
+        if let Some(to) = to.filter(|to| alert.audience.as_ref().is_some_and(|audience| !audience.contains(*to))) {
+            return Err(DraftError::new(
+                "to",
+                format!("is {to}, which cannot read this alert"),
+                "address one of its readers",
+            ));
+        }
+        check::count("comments", comments.len() + 1, COMMENTS_MAX)?;
+        let number = alert.comments().last().map_or(1, |(_, last)| last.number.saturating_add(1));
+        let id = id.unwrap_or_else(|| hex::encode(&Sha256::digest(format!("{number} {now} {by} {text}"))[..8]));
+        Ok(Some(Comment { id, number, at: now, by, to, text }))
+    }
+
     /// Parses and validates a JSON response draft.
     ///
     /// # Errors
@@ -95,6 +181,10 @@ impl ResponseDraft {
     pub fn check(&self) -> CheckResult {
         if let Some(acknowledged) = self.acknowledged.as_new() {
             check::line("by", &acknowledged.by).map_err(|error| error.within("acknowledged"))?;
+        }
+        if let Some(CommentDraft { by, text, .. }) = &self.comment {
+            check::line("by", by)?;
+            check::text("text", text, NOTE_BYTES_MAX)?;
         }
         if let Some(impact) = self.impact.as_new() {
             impact.check().map_err(|error| error.within("impact"))?;
@@ -119,7 +209,8 @@ impl ResponseDraft {
     pub fn responded_version_op(&self, alert: &AlertView, member: MemberCode) -> Option<Op> {
         let recorded = alert.responses.get(&member).and_then(|response| response.answered.as_ref());
         let acknowledges = self.acknowledged.as_new().is_some();
-        let answered = Answered { severity: alert.severity, version: alert.version_tag() };
+        let answered =
+            Answered { severity: alert.severity, version: alert.version_tag(), instruction: alert.instruction_tag() };
         if self.received_at.is_some() || recorded == Some(&answered) || (recorded.is_some() && !acknowledges) {
             return None;
         }

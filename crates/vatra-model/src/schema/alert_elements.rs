@@ -221,7 +221,7 @@ impl Keyed for Indicator {
     }
 }
 
-/// File attached to an alert. Its content is fetched on demand.
+/// File attached to an alert. Its content is uploaded and downloaded separately.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Attachment {
@@ -341,13 +341,39 @@ pub struct Translation {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Text<BODY_BYTES_MAX>")]
     pub body: Option<String>,
+    /// Fingerprint of the title and body that were translated. If it is omitted, the node uses the current ones.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(regex(pattern = "^[0-9a-f]{16}$"))]
+    pub source: Option<String>,
+    /// Whether the title or body has changed since it was translated. Ignored in requests.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub outdated: bool,
+}
+
+impl Translation {
+    /// Returns the fingerprint of an alert's text, for [`Translation::source`].
+    #[must_use]
+    pub fn source_of(title: &str, body: Option<&str>) -> String {
+        // A view adds the prefix to the title of an exercise.
+        let title = title.strip_prefix(crate::exercise::TITLE_PREFIX).unwrap_or(title);
+        hex::encode(
+            &Sha256::new().chain_update(title).chain_update("\n").chain_update(body.unwrap_or_default()).finalize()
+                [..8],
+        )
+    }
+
+    /// Returns the translation as it is stored, bound to the text with the fingerprint `source` unless it names another.
+    pub(crate) fn bound_to(self, source: &str) -> Translation {
+        Translation { source: self.source.or_else(|| Some(source.to_owned())), outdated: false, ..self }
+    }
 }
 
 impl Element for Translation {
-    const FIELDS: &'static [&'static str] = &["title", "body"];
+    const FIELDS: &'static [&'static str] = &["title", "body", "source", "outdated"];
 
     fn check(&self) -> CheckResult {
         check::line("title", &self.title)?;
+        check::optional(&self.source, |text| check::hexadecimal("source", text, 16))?;
         check::optional(&self.body, |text| check::text("body", text, BODY_BYTES_MAX))
     }
 }
@@ -396,7 +422,7 @@ mod tests {
         );
         assert_fields::<Attachment>(r#"{"sha256":"a","size":1,"mime":"b","name":"c"}"#);
         assert_fields::<TimelineEntry>(r#"{"at":"2026-01-01T00:00:00Z","author":"a","text":"b"}"#);
-        assert_fields::<Translation>(r#"{"title":"a","body":"b"}"#);
+        assert_fields::<Translation>(r#"{"title":"a","body":"b","source":"c","outdated":true}"#);
         assert_fields::<SourceState>(r#"{"hash":"a","number":1,"modified_at":"2026-01-01T00:00:00Z"}"#);
     }
 }

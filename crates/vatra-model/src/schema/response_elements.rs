@@ -3,6 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::ids::MemberCode;
 use crate::schema::alert_elements::{Element, Keyed, check_time_order};
 use crate::schema::check::{self, CheckResult, DraftError};
 use crate::schema::enums::{Outlook, Sector, Severity, SightingKind};
@@ -37,13 +38,53 @@ pub struct Answered {
     pub severity: Severity,
     /// Version tag of the alert at that time, as in its `ETag`.
     pub version: String,
+    /// Identifies the instruction of the alert at that time. Absent if it had none.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub instruction: String,
 }
 
 impl Element for Answered {
-    const FIELDS: &'static [&'static str] = &["severity", "version"];
+    const FIELDS: &'static [&'static str] = &["severity", "version", "instruction"];
 
     fn check(&self) -> CheckResult {
         check::hexadecimal("version", &self.version, 16)
+    }
+}
+
+/// A comment on an alert.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Comment {
+    /// Identifier of 16 hexadecimal digits, unique within the member's response.
+    pub id: String,
+    /// Lamport timestamp: one more than the highest number among the comments that the author's node had.
+    pub number: u32,
+    /// Time by the clock of the author's node.
+    pub at: WallMs,
+    /// Person or desk that wrote the comment.
+    #[schemars(with = "Line")]
+    pub by: String,
+    /// Member that is asked to respond.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub to: Option<MemberCode>,
+    /// The comment, in Markdown.
+    #[schemars(with = "Note")]
+    pub text: String,
+}
+
+impl Element for Comment {
+    const FIELDS: &'static [&'static str] = &["id", "number", "at", "by", "to", "text"];
+
+    fn check(&self) -> CheckResult {
+        check::hexadecimal("id", &self.id, 16)?;
+        check::line("by", &self.by)?;
+        check::text("text", &self.text, NOTE_BYTES_MAX)
+    }
+}
+
+impl Keyed for Comment {
+    fn key(&self) -> String {
+        self.id.clone()
     }
 }
 

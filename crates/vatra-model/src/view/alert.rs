@@ -5,10 +5,12 @@ use std::ops::Range;
 
 use schemars::{JsonSchema, Schema};
 use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
 
 use crate::audience::Audience;
 use crate::class::Class;
 use crate::exercise::Exercise;
+use crate::file::StoredFile;
 use crate::ids::{ChangeId, MemberCode, RecordId};
 use crate::part::{PartName, PartRef, part_id};
 use crate::schema::alert_elements::{Attachment, Indicator, Reference, SourceState, TimelineEntry, Translation};
@@ -16,7 +18,7 @@ use crate::schema::enums::{
     Action, Agreement, AlertKind, AlertStatus, Assessment, Assistance, Certainty, Handling, Sector, Severity, Tlp,
     Urgency,
 };
-use crate::schema::response_elements::{Acknowledgement, Advisory, Answered, Impact, Sighting};
+use crate::schema::response_elements::{Acknowledgement, Advisory, Answered, Comment, Impact, Sighting};
 use crate::time::WallMs;
 use crate::view::{Conflicts, EndReason, OwnerStatus, PartView, WallUs, add_record_tag, version_tag};
 
@@ -126,6 +128,9 @@ pub struct AlertView {
     /// Attached files.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub attachments: Vec<Attachment>,
+    /// The files whose content has been written, including those of removed attachments.
+    #[serde(skip)]
+    pub files: Vec<StoredFile>,
     /// Timeline of events in chronological order.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub timeline: Vec<TimelineEntry>,
@@ -177,6 +182,41 @@ impl AlertView {
         version_tag(&self.version)
     }
 
+    /// Returns the fingerprint of the instruction, or an empty string if there is none.
+    #[must_use]
+    pub fn instruction_tag(&self) -> String {
+        self.instruction.as_deref().map(AlertView::tag_of).unwrap_or_default()
+    }
+
+    /// Returns the fingerprint of an instruction's text: 16 hexadecimal digits.
+    #[must_use]
+    pub fn tag_of(instruction: &str) -> String {
+        hex::encode(&Sha256::digest(instruction)[..8])
+    }
+
+    /// Returns the uploads that hold the content of `attachment`. There is none if the alert only describes the file.
+    pub fn files_of<'a>(&'a self, attachment: &'a Attachment) -> impl Iterator<Item = StoredFile> + 'a {
+        let is_match =
+            |file: &StoredFile| file.size as u64 == attachment.size && hex::encode(file.sha256) == attachment.sha256;
+        self.files.iter().copied().filter(is_match)
+    }
+
+    /// Returns the record ids of the parts of every file that one of `uploaders` has ever attached.
+    #[must_use]
+    pub fn file_parts(&self, uploaders: &[MemberCode]) -> Vec<RecordId> {
+        let files = self.files.iter().filter(|file| uploaders.contains(&file.owner));
+        files.flat_map(|file| file.part_ids(self)).collect()
+    }
+
+    /// Returns the comments of all members. The order is the same on every node, and extends causality.
+    #[must_use]
+    pub fn comments(&self) -> Vec<(MemberCode, &Comment)> {
+        let responses = self.responses.iter();
+        let mut all = Vec::from_iter(responses.flat_map(|(member, it)| it.comments.iter().map(|it| (*member, it))));
+        all.sort_by_key(|(member, comment)| (comment.number, comment.at, *member, &comment.id));
+        all
+    }
+
     /// Returns the newest version that was imported from the alert's source.
     #[must_use]
     pub fn newest_source_state(&self) -> Option<&SourceState> {
@@ -197,7 +237,8 @@ impl AlertView {
             (1_u16..).zip(counts).map(move |(number, indicators)| (owner, number, indicators))
         };
         let to_ref = |(owner, number, count): (_, _, Option<u32>)| {
-            let id = part_id(PartName { alert: self.id, number }, &self.writers, owner, self.audience.clone());
+            let id =
+                part_id(PartName { alert: self.id, file: None, number }, &self.writers, owner, self.audience.clone());
             PartRef { owner, number, id, indicators: count.unwrap_or(0), is_retired: count.is_none() }
         };
         self.parts.iter().flat_map(numbered).map(to_ref).collect()
@@ -262,6 +303,7 @@ impl AlertView {
             has_indicators: self.indicators_total > 0 || !self.indicators.is_empty() || !self.parts.is_empty(),
             has_vulnerabilities: !self.vulnerabilities.is_empty(),
             has_instruction: self.instruction.is_some(),
+            has_responses: !self.responses.is_empty(),
             has_annotations: !(self.timeline.is_empty() && self.translations.is_empty() && self.countries.is_empty()),
         }
     }
@@ -278,6 +320,8 @@ pub struct Contents {
     pub has_instruction: bool,
     /// Whether the alert has a timeline, translations or countries.
     pub has_annotations: bool,
+    /// Whether a member has responded to the alert.
+    pub has_responses: bool,
 }
 
 /// A member's response to an alert.
@@ -316,7 +360,7 @@ pub struct ResponseView {
     /// The member's opinion of the alert.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub agreement: Option<Agreement>,
-    /// Free-form comment.
+    /// The member's current remark. Earlier ones are in `comments`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub note: Option<String>,
     /// Point of contact: the record id of a contact in the member's roster, or a name.
@@ -325,6 +369,12 @@ pub struct ResponseView {
     /// Sightings reported by the member.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub sightings: Vec<Sighting>,
+    /// Comments by the member, sorted by id. They are never changed or removed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub comments: Vec<Comment>,
+    /// The attention items that the member has cleared: the last cleared value of each topic.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub cleared: BTreeMap<String, String>,
     /// Time of the last change according to its author's clock.
     pub modified_at: WallMs,
     /// Ids of the latest changes to the response. An edit of it depends on them.

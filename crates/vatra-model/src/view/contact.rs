@@ -12,6 +12,9 @@ use crate::schema::enums::{ContactRole, ContactStatus, Party, ShiftDuty, Tlp};
 use crate::time::WallMs;
 use crate::view::{Conflicts, EndReason, OwnerStatus, WallUs, add_record_tag};
 
+/// Period for which on-call coverage is checked: three days.
+const COVERAGE_MS: u64 = 3 * 24 * 3_600_000;
+
 /// A roster contact, as seen by all its readers. Lists are sorted by key.
 // Field order determines the canonical JSON, and therefore the digest.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -133,6 +136,25 @@ pub struct ContactView {
 }
 
 impl ContactView {
+    /// Returns the first period in the three days after `now` that no shift of one member's `contacts` covers.
+    ///
+    /// Returns `None` if they have no shifts at all.
+    pub fn first_gap<'a>(
+        contacts: impl Iterator<Item = &'a ContactView>,
+        now: WallMs,
+    ) -> Option<std::ops::Range<WallMs>> {
+        let (mut shifts, horizon) = (Vec::from_iter(contacts.flat_map(|it| &it.shifts)), now.plus(COVERAGE_MS));
+        shifts.sort_by_key(|shift| shift.from);
+        let mut covered = now;
+        for shift in &shifts {
+            if shift.from > covered {
+                return (covered < horizon).then_some(covered..shift.from.min(horizon));
+            }
+            covered = covered.max(shift.to);
+        }
+        (covered < horizon && !shifts.is_empty()).then_some(covered..horizon)
+    }
+
     /// Returns all shifts that include `now`, with primary shifts first. Overlapping shifts are all returned.
     #[must_use]
     pub fn on_call_at(&self, now: WallMs) -> Vec<&Shift> {

@@ -28,6 +28,9 @@ pub struct PartView {
     /// Indicators of compromise.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub indicators: Vec<Indicator>,
+    /// One chunk of a file, in base64.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub content: Option<String>,
     /// Time of the last change according to its author's clock. Each version has a distinct value.
     pub modified_at: WallUs,
     /// Ids of the latest changes. An edit of this view depends on them.

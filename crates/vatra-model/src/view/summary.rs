@@ -13,7 +13,7 @@ use crate::view::{AlertView, ContactView, Contents, PartView, View};
 
 /// The fields of a view that are stored in an index row.
 ///
-/// The encoding is, in order: `record kind << 4 | tlp`, `alert kind << 4 | severity`, `status << 4 | flags`, `exercise
+/// The encoding is, in order: `record kind << 4 | tlp`, `alert kind << 4 | severity`, `has responses << 7 | status << 4 | flags`, `exercise
 /// << 7 | contents << 3 | class + 1` (0 if there is no class), `sectors u32 LE`, `owner [8]`, `item [8]`, `text_hash u32 LE` and
 /// `ack_hash u32 LE`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -85,9 +85,10 @@ const FLAG_DISPUTED: u8 = 1;
 const FLAG_CONFLICTS: u8 = 2;
 const FLAG_EXPIRED: u8 = 4;
 const FLAG_SEALED: u8 = 8;
+const FLAG_RESPONSES: u8 = 128;
 const FLAG_EXERCISE: u8 = 128;
 const CLASS_MASK: u8 = 7;
-/// Bits for the fields of [`Contents`], in their order. A bit is set if the alert lacks that content, so that a row without
+/// Bits for the first four fields of [`Contents`], in their order. A bit is set if the alert lacks that content, so that a row without
 /// the bits is never skipped.
 const CONTENT_FLAGS: [u8; 4] = [8, 16, 32, 64];
 /// Alert kind code for records that are not alerts. No `AlertKind` has this number.
@@ -151,7 +152,7 @@ impl Summary {
                 &contact.external_id,
                 &contact.name,
                 &contact.agency,
-                &contact.team,
+                (&contact.team, contact.role, &contact.note),
                 contact.owner_status,
             )),
             ack_hash: 0,
@@ -195,7 +196,9 @@ impl Summary {
         let sealed = if self.is_sealed { FLAG_SEALED } else { 0 };
         bytes[2] = ((self.status as u8) << 4) | sealed | disputed | conflicts | expired;
         bytes[3] = self.class.map_or(0, |class| class as u8 + 1) | if self.is_exercise { FLAG_EXERCISE } else { 0 };
-        let Contents { has_indicators, has_vulnerabilities, has_instruction, has_annotations } = self.contents;
+        let Contents { has_indicators, has_vulnerabilities, has_instruction, has_annotations, has_responses } =
+            self.contents;
+        bytes[2] |= if has_responses { FLAG_RESPONSES } else { 0 };
         let contents = [has_indicators, has_vulnerabilities, has_instruction, has_annotations].into_iter();
         bytes[3] |= contents.zip(CONTENT_FLAGS).map(|(is_set, flag)| u8::from(!is_set) * flag).sum::<u8>();
         bytes[4..8].copy_from_slice(&self.sectors.to_le_bytes());
@@ -221,13 +224,14 @@ impl Summary {
         let owner_len = owner.iter().position(|b| *b == 0).unwrap_or(owner.len());
         let [has_indicators, has_vulnerabilities, has_instruction, has_annotations] =
             CONTENT_FLAGS.map(|flag| class & flag == 0);
+        let has_responses = status_flags & FLAG_RESPONSES != 0;
         Some(Summary {
-            contents: Contents { has_indicators, has_vulnerabilities, has_instruction, has_annotations },
+            contents: Contents { has_indicators, has_vulnerabilities, has_instruction, has_annotations, has_responses },
             record_kind: RecordKind::from_u8(kind_tlp >> 4)?,
             tlp: *Tlp::ALL.get(at(kind_tlp & 15))?,
             alert_kind,
             severity: *Severity::ALL.get(at(alert_severity & 15))?,
-            status: *AlertStatus::ALL.get(at(status_flags >> 4))?,
+            status: *AlertStatus::ALL.get(at((status_flags & !FLAG_RESPONSES) >> 4))?,
             cancel_disputed: status_flags & FLAG_DISPUTED != 0,
             has_conflicts: status_flags & FLAG_CONFLICTS != 0,
             is_exercise: class & FLAG_EXERCISE != 0,
@@ -277,7 +281,12 @@ mod tests {
             cancel_disputed: true,
             has_conflicts: true,
             class: Some(Class::Bulk),
-            contents: Contents { has_indicators: true, has_annotations: true, ..Contents::default() },
+            contents: Contents {
+                has_indicators: true,
+                has_annotations: true,
+                has_responses: true,
+                ..Contents::default()
+            },
             sectors: 0x8000_0001,
             owner: "NATO".parse().expect("valid member code"),
             item: Some(ItemTag([9; 8])),

@@ -30,6 +30,8 @@ pub struct ListItem {
     pub version: String,
     /// The title, if the record is an alert.
     pub title: String,
+    /// The tag of the instruction, if the record is an alert that has one.
+    pub instruction: String,
     /// The local time at which this node first stored the record.
     pub received_at: Option<WallMs>,
     /// The members that may read the record, or `None` for the whole federation.
@@ -48,6 +50,10 @@ pub struct ResponseStatus {
     pub is_acknowledged: bool,
     /// Whether the alert's severity was raised after the acknowledgement.
     pub is_outdated: bool,
+    /// The tag of the instruction to which the member responded.
+    pub instruction: Option<String>,
+    /// The version tag of the alert to which the member responded.
+    pub version: Option<String>,
     /// The member's assessment of how it is affected.
     pub assessment: Option<Assessment>,
     /// The time of the response's last change.
@@ -138,6 +144,8 @@ impl From<&ResponseView> for ResponseStatus {
             is_seen: response.seen_at.is_some(),
             is_acknowledged: response.acknowledged.is_some(),
             is_outdated: response.outdated,
+            instruction: response.answered.as_ref().map(|answered| answered.instruction.clone()),
+            version: response.answered.as_ref().map(|answered| answered.version.clone()),
             assessment: response.assessment,
             at: response.modified_at,
         }
@@ -183,6 +191,7 @@ impl Views {
             json: json.into(),
             version: view.version_tag(),
             title: view.as_alert().map(|alert| alert.title.clone()).unwrap_or_default(),
+            instruction: view.as_alert().map(|alert| alert.instruction_tag()).unwrap_or_default(),
             received_at,
             audience: view.audience().cloned(),
             responses: statuses,

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use vatra_model::change::Value;
 use vatra_model::exercise::TITLE_PREFIX;
+use vatra_model::file::{FILES, FILES_LISTED_MAX, StoredFile};
 use vatra_model::schema::alert_elements::{Translation, write_element};
 use vatra_model::schema::enums::{Action, AlertKind, AlertStatus, Certainty, Handling, Sector, Severity, Urgency};
 use vatra_model::schema::{BODY_BYTES_MAX, CONFIDENCE_MAX, INDICATORS_TOTAL_MAX, PARTS_MAX, check};
@@ -32,6 +33,12 @@ pub(super) fn view(
                 class = merger.highest(group, enum_value(lane), as_text, |class| std::cmp::Reverse(*class));
             }
             _ => read_register(&mut view, &mut merger, group),
+        }
+    }
+    if !view.translations.is_empty() {
+        let current = Translation::source_of(&view.title, view.body.as_deref());
+        for translation in view.translations.values_mut() {
+            translation.outdated = translation.source.as_ref().is_some_and(|source| *source != current);
         }
     }
     if view.exercise.is_some() {
@@ -97,6 +104,7 @@ fn default_view(header: &ViewHeader<'_>) -> AlertView {
         parts: BTreeMap::new(),
         needs_recount: false,
         attachments: Vec::new(),
+        files: Vec::new(),
         timeline: Vec::new(),
         supersedes: Vec::new(),
         related: Vec::new(),
@@ -163,6 +171,14 @@ fn read_element(view: &mut AlertView, merger: &mut Merger, group: &[Cell<'_>]) {
         "vulnerabilities" => view.vulnerabilities.extend(owned(merger.key(group, |key| check::id("", key).is_ok()))),
         "indicators" => view.indicators.extend(merger.keyed(group, RemoveWins::No)),
         "attachments" => view.attachments.extend(merger.keyed(group, RemoveWins::No)),
+        FILES => {
+            let is_listed = |file: &StoredFile| {
+                let earlier = view.files.iter().filter(|earlier| earlier.owner == file.owner);
+                view.writers.contains(&file.owner) && earlier.count() < FILES_LISTED_MAX
+            };
+            let file = merger.parsed_key(group, StoredFile::from_key).filter(is_listed);
+            view.files.extend(file);
+        }
         "timeline" => view.timeline.extend(merger.keyed(group, RemoveWins::No)),
         "parts" => match key.parse::<MemberCode>() {
             Ok(owner) if view.writers.contains(&owner) => {

@@ -2,10 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use vatra_model::file::CONTENT;
+use vatra_model::limits::CHANGE_BYTES_MAX;
 use vatra_model::part::PartName;
 use vatra_model::view::PartView;
 
-use crate::project::merger::{Merger, RemoveWins};
+use crate::project::merger::{Merger, RemoveWins, as_text, long_text};
 use crate::project::{Cell, ViewHeader};
 
 /// Builds the view of a part. Returns `None` if its create does not identify an alert, which authorisation rejects.
@@ -19,6 +21,7 @@ pub(super) fn view(header: ViewHeader<'_>, cells: &[Cell<'_>]) -> Option<PartVie
         writers: header.identity.writers.clone(),
         audience: header.identity.audience.clone(),
         indicators: Vec::new(),
+        content: None,
         modified_at: header.modified_at,
         version: header.core.section.heads,
         conflicts: BTreeMap::new(),
@@ -30,6 +33,10 @@ pub(super) fn view(header: ViewHeader<'_>, cells: &[Cell<'_>]) -> Option<PartVie
         match group.first().map(|cell| cell.field) {
             Some(field) if field.name == "indicators" && field.element.is_some() => {
                 view.indicators.extend(merger.keyed(group, RemoveWins::No));
+            }
+            // Two nodes of a member may upload the same file. The hash of the file detects any other difference.
+            Some(field) if field.name == CONTENT && field.element.is_none() => {
+                view.content = Merger::default().oldest(group, long_text::<CHANGE_BYTES_MAX>, as_text);
             }
             // These fields are metadata and do not appear in the view.
             Some(field) if matches!(field.name, "issued_at" | "modified_at" | "source_states") => {}

@@ -1,5 +1,6 @@
 //! Projection of a response's cells to its view.
 
+use vatra_model::change::Value;
 use vatra_model::schema::NOTE_BYTES_MAX;
 use vatra_model::schema::alert_elements::write_element;
 use vatra_model::schema::enums::{Agreement, Assessment, Assistance};
@@ -61,6 +62,16 @@ fn read(view: &mut ResponseView, merger: &mut Merger, group: &[Cell<'_>]) {
         ("contact", None) => view.contact = merger.newest(group, line, as_text),
         ("advisories", Some(_)) => view.advisories.extend(merger.keyed(group, RemoveWins::No)),
         ("sightings", Some(_)) => view.sightings.extend(merger.keyed(group, RemoveWins::No)),
+        ("comments", Some(_)) => view.comments.extend(merger.keyed(group, RemoveWins::No)),
+        // Two desks may clear a topic concurrently, which is not a conflict for anyone to resolve.
+        ("cleared", Some(topic)) => {
+            let parse = |_: &mut Merger, value: &Value| match value {
+                Value::Text(json) => serde_json::from_str::<String>(json).ok(),
+                _ => None,
+            };
+            let value = Merger::default().element(group, RemoveWins::No, parse, as_text);
+            view.cleared.extend(value.map(|value| (topic.to_owned(), value)));
+        }
         _ => merger.is_newer = true,
     }
 }

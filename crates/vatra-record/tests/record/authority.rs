@@ -140,8 +140,8 @@ fn oversized_and_unknown_changes_are_rejected() {
 fn part_must_identify_its_alert() {
     let part = |id_source| Create { kind: RecordKind::Part, id_source, ..joint_create(Vec::new()) };
     let signed = |create: Create| TestChange { change: Change::Create(create), ..create_template() };
-    let named = part(PartName { alert: joint_record(), number: 1 }.id_source());
-    let id = part_id(PartName { alert: joint_record(), number: 1 }, &named.writers, member("UA"), None);
+    let named = part(PartName { alert: joint_record(), file: None, number: 1 }.id_source());
+    let id = part_id(PartName { alert: joint_record(), file: None, number: 1 }, &named.writers, member("UA"), None);
     let record = built_of(id, &[signed(named)]);
     assert_eq!(record.stored_part().map(|part| part.view.alert), Some(joint_record()));
     let orphan = part(IdSource::External("vatra-test:1".into()));

@@ -99,7 +99,7 @@ proptest! {
         ops in proptest::collection::vec(any_op(), 0..20),
     ) {
         let id_source = match kind {
-            RecordKind::Part => PartName { alert: joint_record(), number: 1 }.id_source(),
+            RecordKind::Part => PartName { alert: joint_record(), file: None, number: 1 }.id_source(),
             RecordKind::Alert | RecordKind::Contact => IdSource::Nonce([3; 16]),
         };
         let create = Create { kind, writers: vec![member("UA")], id_source, ops, source: Source::Person, audience: None };

@@ -47,7 +47,7 @@ fn part_emits_update_once_its_alert_exists() {
 
     // A part that the alert does not reference is ignored, regardless of its author.
     let mut stray = second.clone();
-    stray.id_source = vatra_model::part::PartName { alert: id, number: 9 }.id_source();
+    stray.id_source = vatra_model::part::PartName { alert: id, file: None, number: 9 }.id_source();
     assert_eq!(fixture.publish(UA, Change::Create(stray.clone())), []);
     assert_eq!(fixture.publish(LT, Change::Create(Create { writers: vec![member(LT)], ..stray })), []);
 
