@@ -1,4 +1,4 @@
-//! Export of records as STIX, MISP, CSAF, CAP and vCard documents.
+//! Export of records as STIX, MISP, CSAF, CAP, vCard and iCalendar documents.
 //!
 //! Documents are derived from the record's view on every request and are never stored. See
 //! `docs/integrations/taxii-and-feeds.md` for the field mapping of each format.
@@ -6,12 +6,13 @@
 pub mod blocklist;
 pub mod cap;
 pub mod csaf;
+pub mod icalendar;
 pub mod misp;
 pub mod stix;
 pub mod vcard;
 
 #[cfg(test)]
-mod fixtures;
+pub(crate) mod fixtures;
 
 use std::collections::{BTreeMap, BTreeSet};
 

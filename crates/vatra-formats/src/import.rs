@@ -42,6 +42,7 @@ mod sectors;
 mod stix;
 pub(crate) mod text;
 mod timestamps;
+pub mod vcard;
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -10,7 +10,8 @@
 //! | Lists of indicators | plain text and CSV | [`export::blocklist`] |
 //! | Free text | [`indicators::extract`] | |
 //! | CAP 1.2 and its Atom feed | | [`export::cap`] |
-//! | vCard 4.0 | | [`export::vcard`] |
+//! | vCard 4.0 | [`import::vcard`], also 2.1 and 3.0 | [`export::vcard`] |
+//! | iCalendar | | [`export::icalendar`] |
 //!
 //! Every conversion is a pure function. This crate does no I/O, uses no clock, threads or randomness, and does not
 //! depend on nodes, logs or stores.

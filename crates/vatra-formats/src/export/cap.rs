@@ -79,6 +79,8 @@ pub fn message(publication: Publication<'_>) -> String {
         alert
             .translations
             .iter()
+            // A warning system would broadcast an outdated translation beside the corrected original.
+            .filter(|(_, text)| !text.outdated)
             .map(|(lang, text)| info(publication, Some(lang), &text.title, text.body.as_deref()))
             .collect(),
     ];

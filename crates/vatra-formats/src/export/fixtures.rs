@@ -9,16 +9,16 @@ use vatra_model::view::ContactView;
 use super::*;
 
 /// An alert with its history and its publisher.
-pub(super) struct Fixture {
-    pub(super) alert: AlertView,
-    pub(super) history: History,
-    pub(super) publisher: Publisher,
+pub(crate) struct Fixture {
+    pub(crate) alert: AlertView,
+    pub(crate) history: History,
+    pub(crate) publisher: Publisher,
 }
 
 impl Fixture {
     /// Returns an alert that uses every exported field, has text that needs escaping, and has lost one indicator in its
     /// second revision.
-    pub(super) fn active() -> Fixture {
+    pub(crate) fn active() -> Fixture {
         let history = History {
             created: time("2026-11-24T02:15:00Z"),
             modified: time("2026-11-24T03:30:00Z"),
@@ -33,7 +33,7 @@ impl Fixture {
     }
 
     /// Returns the same alert after a third revision that cancels it.
-    pub(super) fn cancelled() -> Fixture {
+    pub(crate) fn cancelled() -> Fixture {
         let mut fixture = Fixture::active();
         fixture.alert.status = AlertStatus::Cancelled;
         fixture.history.modified = time("2026-11-24T04:00:00Z");
@@ -41,16 +41,16 @@ impl Fixture {
         fixture
     }
 
-    pub(super) fn publication(&self) -> Publication<'_> {
+    pub(crate) fn publication(&self) -> Publication<'_> {
         Publication { alert: &self.alert, history: &self.history, publisher: &self.publisher }
     }
 }
 
-pub(super) fn contact() -> ContactView {
+pub(crate) fn contact() -> ContactView {
     serde_json::from_str(include_str!("fixtures/contact.json")).unwrap()
 }
 
-pub(super) fn pretty(value: impl serde::Serialize) -> String {
+pub(crate) fn pretty(value: impl serde::Serialize) -> String {
     format!("{:#}", json!(value))
 }
 

@@ -178,8 +178,11 @@ pub fn alert(publication: Publication<'_>) -> Vec<Object> {
         };
     }
     if !alert.translations.is_empty() {
-        let texts =
-            alert.translations.iter().map(|(lang, text)| (lang, json!({"name": text.title, "description": text.body})));
+        // Consumers keep an object that is omitted, so an outdated translation is marked instead.
+        let texts = alert.translations.iter().map(|(lang, text)| {
+            let mark = if text.outdated { "[Outdated translation] " } else { "" };
+            (lang, json!({"name": format!("{mark}{}", text.title), "description": text.body}))
+        });
         objects.add(
             "language-content",
             "translations",
@@ -243,7 +246,7 @@ pub fn responses(publication: Publication<'_>) -> Vec<Object> {
         let summary =
             format!("{member} {step}{}", response.assessment.map(|word| format!(": {word}")).unwrap_or_default());
         let mut extension_fields = json!(response);
-        for field in ["sightings", "version", "conflicts", "note"] {
+        for field in ["sightings", "version", "conflicts", "note", "comments", "cleared"] {
             extension_fields[field] = Value::Null;
         }
         let fields = json!({

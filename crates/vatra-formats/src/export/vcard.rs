@@ -9,7 +9,7 @@ use super::{History, Publisher, encode_uri, record_uuid, timestamp_prefix, tlp_l
 /// Maximum length of a line before it is folded, in bytes (section 3.2).
 const LINE_BYTES_MAX: usize = 75;
 
-fn escape_text(value: &str) -> String {
+pub(super) fn escape_text(value: &str) -> String {
     value.replace('\\', "\\\\").replace(',', "\\,").replace(';', "\\;").replace('\r', "").replace('\n', "\\n")
 }
 
@@ -19,6 +19,8 @@ pub fn card(contact: &ContactView, history: &History, publisher: &Publisher) -> 
         Some(Party::Person) => "individual",
         _ => "org",
     };
+    // Some address books show no name without `N`. The roster has one name field, so assume that the family name is last.
+    let (given, family) = contact.name.rsplit_once(' ').filter(|_| kind == "individual").unwrap_or(("", &contact.name));
     let units = [&Some(publisher.name_of(contact.owner)), &contact.agency, &contact.team]
         .map(|unit| unit.as_deref().map(escape_text));
     let mut lines = vec![
@@ -27,6 +29,7 @@ pub fn card(contact: &ContactView, history: &History, publisher: &Publisher) -> 
         format!("UID:{}", record_uuid(contact.id).urn()),
         format!("KIND:{kind}"),
         format!("FN:{}", escape_text(&contact.name)),
+        format!("N:{};{};;;", escape_text(family), escape_text(given)),
         format!("ORG:{}", Vec::from_iter(units.into_iter().flatten()).join(";")),
         format!("CATEGORIES:{},{}", contact.owner, tlp_label(contact.tlp)),
         format!("REV:{}Z", timestamp_prefix(19, history.last_revision()).replace(['-', ':'], "")),
@@ -38,7 +41,7 @@ pub fn card(contact: &ContactView, history: &History, publisher: &Publisher) -> 
         let kind = match phone.usage {
             Some(PhoneUsage::Fax) => "fax",
             Some(PhoneUsage::Mobile) => "cell",
-            Some(PhoneUsage::Emergency) => "voice;PREF=1",
+            Some(PhoneUsage::Emergency) => "voice,emergency;PREF=1",
             Some(PhoneUsage::Satellite) => "x-satellite",
             Some(PhoneUsage::Voice) | None => "voice",
         };
@@ -78,7 +81,7 @@ fn note(contact: &ContactView) -> String {
 }
 
 /// Folds `line` at character boundaries and terminates it with CRLF.
-fn fold_line(line: &str) -> String {
+pub(super) fn fold_line(line: &str) -> String {
     let (mut folded, mut bytes) = (String::new(), 0);
     for character in line.chars() {
         if bytes + character.len_utf8() > LINE_BYTES_MAX {

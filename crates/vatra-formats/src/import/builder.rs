@@ -273,7 +273,10 @@ impl DraftBuilder {
             return self.add_note(&format!("A translation into {} was left out.", text::excerpt(lang)));
         }
         let body = body.map(|body| text::truncate(text::sanitize(body.trim()).into_owned(), TRANSLATION_BYTES_MAX));
-        self.translations.insert(lang.to_owned(), Translation { title, body: body.filter(|body| !body.is_empty()) });
+        self.translations.insert(
+            lang.to_owned(),
+            Translation { title, body: body.filter(|body| !body.is_empty()), ..Translation::default() },
+        );
     }
 
     /// Builds the draft.

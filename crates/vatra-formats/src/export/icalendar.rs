@@ -1,0 +1,75 @@
+//! Export of duty shifts as iCalendar (RFC 5545).
+//!
+//! Each shift is a single event in UTC. Calendar programs disagree about recurring events that span a clock change.
+
+use std::collections::BTreeMap;
+
+use vatra_model::WallMs;
+use vatra_model::schema::enums::{ShiftDuty, Tlp};
+use vatra_model::view::ContactView;
+
+use super::vcard::{escape_text, fold_line};
+use super::{record_uuid, timestamp_prefix, tlp_label};
+
+/// Returns a calendar with the shifts of `contacts`, each given with the time of its last change.
+///
+/// A shift that names its person by record id shows the name and numbers of that contact, if it is among `contacts`.
+pub fn calendar(contacts: &[(ContactView, WallMs)]) -> String {
+    let by_id = BTreeMap::from_iter(contacts.iter().map(|(contact, at)| (contact.id.to_string(), (contact, *at))));
+    let time = |at| format!("{}Z", timestamp_prefix(19, at).replace(['-', ':'], ""));
+    let mut lines = ["BEGIN:VCALENDAR", "VERSION:2.0", "PRODID:-//Vatra//Duty shifts//EN", "X-WR-CALNAME:Duty shifts"]
+        .map(str::to_owned)
+        .to_vec();
+    for (contact, modified) in contacts {
+        for shift in &contact.shifts {
+            let (person, person_modified) = by_id.get(&shift.person).copied().unzip();
+            let tlp = person.map_or(contact.tlp, |person| person.tlp.max(contact.tlp));
+            let name = person.map_or(&shift.person, |person| &person.name);
+            let duty = if shift.duty == Some(ShiftDuty::Backup) { "backup" } else { "on call" };
+            let numbers =
+                person.into_iter().chain([contact]).flat_map(|it| &it.phones).map(|phone| phone.number.clone());
+            let details = [tlp_label(tlp), contact.name.clone()].into_iter().chain(numbers).chain(shift.note.clone());
+            let label = if tlp > Tlp::Green { tlp_label(tlp) + " " } else { String::new() };
+            lines.extend([
+                "BEGIN:VEVENT".to_owned(),
+                format!("UID:{}-{}", record_uuid(contact.id), escape_text(&shift.id)),
+                format!("DTSTAMP:{}", time(person_modified.unwrap_or(*modified).max(*modified))),
+                format!("DTSTART:{}", time(shift.from)),
+                format!("DTEND:{}", time(shift.to)),
+                format!("SUMMARY:{}", escape_text(&format!("{label}{} {duty}: {name}", contact.owner))),
+                format!("DESCRIPTION:{}", escape_text(&Vec::from_iter(details).join("\n"))),
+                format!("CLASS:{}", if tlp > Tlp::Clear { "CONFIDENTIAL" } else { "PUBLIC" }),
+                "TRANSP:TRANSPARENT".to_owned(),
+                "END:VEVENT".to_owned(),
+            ]);
+        }
+    }
+    lines.push("END:VCALENDAR".to_owned());
+    lines.iter().map(|line| fold_line(line)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use vatra_model::RecordId;
+    use vatra_model::schema::contact_elements::Shift;
+
+    use super::*;
+    use crate::export::fixtures::contact;
+
+    #[test]
+    fn shift_shows_the_name_and_label_of_its_person() {
+        let person = ContactView {
+            id: RecordId([7; 16]),
+            name: "Olena; night".into(),
+            tlp: Tlp::Amber,
+            shifts: Vec::new(),
+            ..contact()
+        };
+        let mut desk = contact();
+        let (from, to) = (WallMs(1_800_000_000_000), WallMs(1_800_043_200_000));
+        desk.shifts =
+            vec![Shift { id: "night".into(), person: person.id.to_string(), from, to, duty: None, note: None }];
+        let text = calendar(&[(desk, WallMs(1_000)), (person, WallMs(2_000))]);
+        insta::assert_snapshot!("calendar", text);
+    }
+}
