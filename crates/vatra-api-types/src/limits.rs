@@ -34,6 +34,8 @@ pub const PAGE_ITEMS_DEFAULT: usize = 100;
 pub const PAGE_ITEMS_MAX: usize = 1000;
 /// Maximum number of alerts in each list of a duty report.
 pub const DUTY_ALERTS_MAX: usize = 500;
+/// Maximum number of items of one kind in the attention list.
+pub const ATTENTION_KIND_ITEMS_MAX: usize = 200;
 /// Maximum number of values in one indicator lookup.
 pub const LOOKUP_VALUES_MAX: usize = 10_000;
 /// Maximum number of alerts that a lookup lists for one value.

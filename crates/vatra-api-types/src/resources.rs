@@ -1,5 +1,6 @@
 //! The requests and responses of each resource.
 
+mod attention;
 mod audiences;
 mod bundles;
 mod claims;
@@ -20,7 +21,9 @@ mod search;
 mod sinks;
 mod status;
 mod subscriptions;
+mod threads;
 
+pub use attention::*;
 pub use audiences::*;
 pub use bundles::*;
 pub use claims::*;
@@ -41,6 +44,7 @@ pub use search::*;
 pub use sinks::*;
 pub use status::*;
 pub use subscriptions::*;
+pub use threads::*;
 
 use crate::Problem;
 use crate::limits::REASON_CHARS_MAX;

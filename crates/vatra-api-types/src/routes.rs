@@ -105,6 +105,38 @@ routes! {
     /// Get the delivery state of an alert at each member
     GET "/api/v1/alerts/{id}/reach" READ ReadAlertReach { id: RecordId } -> Reach => alerts::reach;
 
+    /// List the comments on an alert
+    GET "/api/v1/alerts/{id}/comments" READ ListComments { id: RecordId } -> Comments => incidents::comments;
+
+    /// Add a comment to an alert
+    POST "/api/v1/alerts/{id}/comments" WRITE AddComment { id: RecordId, key: Option<IdempotencyKey>, body: CommentBody }
+        -> Receipt => incidents::add_comment;
+
+    /// List the alerts that an alert links to, and those that link to it
+    GET "/api/v1/alerts/{id}/related" READ ListRelatedAlerts { id: RecordId } -> RelatedAlerts => incidents::related;
+
+    /// List the attachments of an alert, with the progress of their transfer
+    GET "/api/v1/alerts/{id}/attachments" READ ListAttachments { id: RecordId } -> Attachments => incidents::attachments;
+
+    /// Attach a file to an alert
+    POST "/api/v1/alerts/{id}/attachments" WRITE UploadAttachment {
+        id: RecordId,
+        /// File name
+        name: String,
+        /// SHA-256 hash of the file in hexadecimal. If the body has another hash, nothing is stored
+        sha256: Option<String>,
+    } -> Receipt => incidents::upload, class: Upload, describe: |spec| {
+        let description = "The file, up to 16 MiB. The `Content-Type` is recorded as its media type.";
+        spec.body(true, description, "application/octet-stream", json!({"type": "string", "format": "binary"}));
+    };
+
+    /// Download an attachment, after verifying its hash
+    GET "/api/v1/alerts/{id}/attachments/{sha256}" READ DownloadAttachment {
+        id: RecordId,
+        /// SHA-256 hash of the file in hexadecimal
+        sha256: String,
+    } -> Raw => incidents::download, describe: |spec| spec.ok("The file", "application/octet-stream", json!({}));
+
     /// Find the alerts that list any of up to 10,000 indicator values, and the members that sighted them
     POST "/api/v1/indicators/lookup" READ LookUpIndicators { filters: Filters, body: LookupBody }
         -> LookupResult => indicators::look_up, describe: |spec| {
@@ -121,6 +153,9 @@ routes! {
     /// Add a contact to this member's roster
     POST "/api/v1/contacts" WRITE CreateContact { key: Option<IdempotencyKey>, body: ContactDraft }
         -> Receipt => contacts::create, describe: OperationSpec::created;
+
+    /// Read contact drafts from a vCard file, without storing anything
+    POST "/api/v1/contacts/extract" READ ExtractContacts { body: VcardBody } -> ExtractedContacts => contacts::extract;
 
     /// Get a contact
     GET "/api/v1/contacts/{id}" READ ReadContact { id: RecordId }
@@ -140,10 +175,19 @@ routes! {
     /// Get the name, role and clearance of the current token
     GET "/api/v1/me" READ ReadMe {} -> Me => desk::me;
 
-    /// List active alerts with their progress at each member
-    GET "/api/v1/board" READ ReadBoard { query: ListParameters } -> PageResponse<BoardAlert> => desk::board, describe: |spec| {
-        spec.parameters.retain(|parameter| parameter["name"] != "status");
-    };
+    /// List alerts with their progress at each member, by class, severity and recency. `status` defaults to `active`
+    GET "/api/v1/board" READ ReadBoard {
+        /// Order by the time of arrival only
+        newest_first: bool,
+        query: ListParameters,
+    } -> PageResponse<BoardAlert> => desk::board;
+
+    /// List this member's open attention items
+    GET "/api/v1/attention" READ ReadAttention {} -> Attention => incidents::attention;
+
+    /// Clear attention items of an alert for the whole member
+    POST "/api/v1/alerts/{id}/attention/clear" WRITE ClearAttention { id: RecordId, body: ClearBody }
+        -> Receipt => incidents::clear;
 
     /// Get the shift report: new, undelivered and unacknowledged alerts, and on-call contacts
     GET "/api/v1/duty" READ ReadDuty {
@@ -365,6 +409,7 @@ mod tests {
                     | Operation::AcknowledgeStream
                     | Operation::LookUpIndicators
                     | Operation::ExtractIndicators
+                    | Operation::ExtractContacts
             );
             let writes = !method.is_safe() && !is_allowed_for_subscribers;
             assert!(!writes || *access != READ, "{method} {path} writes but requires only the subscriber role");

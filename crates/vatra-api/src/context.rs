@@ -266,15 +266,21 @@ impl<S: Service> Call<S> {
 
     /// Buffers the whole request body. Does nothing if it is already buffered.
     pub(crate) async fn receive_body(&mut self) -> Result<(), Problem> {
+        self.receive_body_up_to(BODY_BYTES_MAX).await
+    }
+
+    /// Like [`Call::receive_body`], with a limit of `bytes_max` bytes.
+    pub(crate) async fn receive_body_up_to(&mut self, bytes_max: usize) -> Result<(), Problem> {
         if self.body.is_some() || self.request.body().is_end_stream() {
             return Ok(());
         }
         check_content_encoding(self.request.headers())?;
-        check_content_length(&self.request, BODY_BYTES_MAX as u64)?;
+        check_content_length(&self.request, bytes_max as u64)?;
         let body = std::mem::take(self.request.body_mut());
         let memory = self.api.shared.pools.memory.acquire(&self.caller, 0)?;
-        let timeout = self.api.shared.config.body_timeout;
-        let Ok(collected) = tokio::time::timeout(timeout, collect_body(body, memory)).await else {
+        // A larger body gets proportionally more time.
+        let timeout = self.api.shared.config.body_timeout * bytes_max.div_ceil(BODY_BYTES_MAX) as u32;
+        let Ok(collected) = tokio::time::timeout(timeout, collect_body(body, bytes_max, memory)).await else {
             let detail = format!("request body was not received within {} s", timeout.as_secs());
             return Err(Problem::new(StatusCode::REQUEST_TIMEOUT, "timeout", "Request timeout", detail));
         };

@@ -1,4 +1,4 @@
-//! Pollable feeds in MISP, CAP, CSAF and vCard formats, and blocklists.
+//! Pollable feeds in MISP, CAP, CSAF, vCard and iCalendar formats, and blocklists.
 
 mod blocklists;
 
@@ -12,8 +12,9 @@ use futures::{StreamExt, stream};
 use sha2::{Digest, Sha256};
 use uuid::Uuid;
 use vatra_api_types::Problem;
-use vatra_formats::export::{Publisher, blocklist, cap, csaf, misp, record_uuid, tlp_label, vcard};
+use vatra_formats::export::{Publisher, blocklist, cap, csaf, icalendar, misp, record_uuid, tlp_label, vcard};
 use vatra_model::schema::enums::{AlertKind, ContactStatus, Tlp};
+use vatra_model::view::ContactView;
 use vatra_model::{MemberCode, RecordId, RecordKind, WallMs};
 
 use crate::context::Call;
@@ -43,6 +44,7 @@ enum FeedFile {
     CsafChanges,
     CsafDocument(RecordId),
     Roster(Option<MemberCode>),
+    Shifts(Option<MemberCode>),
 }
 
 impl FeedFile {
@@ -59,6 +61,8 @@ impl FeedFile {
             ["csaf", _, record, "json"] => FeedFile::CsafDocument(record.parse().ok()?),
             ["roster", "vcf"] => FeedFile::Roster(None),
             ["roster", member, "vcf"] => FeedFile::Roster(Some(member.parse().ok()?)),
+            ["shifts", "ics"] => FeedFile::Shifts(None),
+            ["shifts", member, "ics"] => FeedFile::Shifts(Some(member.parse().ok()?)),
             _ => return None,
         })
     }
@@ -71,6 +75,7 @@ impl FeedFile {
             FeedFile::CapMessage(_) => "application/cap+xml",
             FeedFile::CsafIndex => "text/plain",
             FeedFile::Roster(_) => "text/vcard; charset=utf-8",
+            FeedFile::Shifts(_) => "text/calendar; charset=utf-8",
         }
     }
 
@@ -86,6 +91,7 @@ impl FeedFile {
             FeedFile::CsafChanges => "readCsafChanges",
             FeedFile::CsafDocument(_) => "readCsafDocument",
             FeedFile::Roster(_) => "readRosterFeed",
+            FeedFile::Shifts(_) => "readShiftsFeed",
         }
     }
 
@@ -98,7 +104,9 @@ impl FeedFile {
             FeedFile::CapMessage(record) => entry.record == record,
             FeedFile::CsafIndex | FeedFile::CsafChanges => is_vulnerability,
             FeedFile::CsafDocument(record) => is_vulnerability && entry.record == record,
-            FeedFile::Roster(member) => member.is_none_or(|member| member == entry.summary.owner),
+            FeedFile::Roster(member) | FeedFile::Shifts(member) => {
+                member.is_none_or(|member| member == entry.summary.owner)
+            }
         }
     }
 
@@ -116,15 +124,15 @@ impl FeedFile {
             FeedFile::CsafIndex => csaf::path(alert?) + "\n",
             FeedFile::CsafChanges => csaf::changes_csv_line(alert?),
             FeedFile::CsafDocument(_) => csaf::document(alert?).to_string(),
-            FeedFile::Roster(_) => {
-                let contact = exported
-                    .view
-                    .as_contact()
-                    .filter(|contact| contact.status == ContactStatus::Active && !exported.history.is_expired)?;
-                vcard::card(contact, &exported.history, publisher)
-            }
+            FeedFile::Roster(_) => vcard::card(current_contact(exported)?, &exported.history, publisher),
+            // A shift can refer to another contact, so the calendar is rendered from all contacts at once.
+            FeedFile::Shifts(_) => return None,
         })
     }
+}
+
+fn current_contact(exported: &ExportedRecord) -> Option<&ContactView> {
+    exported.view.as_contact().filter(|contact| contact.status == ContactStatus::Active && !exported.history.is_expired)
 }
 
 /// Returns whether the request's `If-None-Match` lists `etag`, by weak comparison (RFC 9110, section 13.1.2).
@@ -145,7 +153,7 @@ fn headers(etag: &str, media_type: &str, tlp: Tlp) -> [(HeaderName, String); 4] 
 pub(crate) async fn serve<S: Service>(call: Call<S>) -> Result<Response, Problem> {
     let not_found = || {
         Problem::not_found("feed file not found").with_remedy(
-            "start from misp/manifest.json, cap.atom, csaf/changes.csv, indicators/ip.txt or roster.vcf under /feeds/",
+            "start from misp/manifest.json, cap.atom, csaf/changes.csv, indicators/ip.txt, roster.vcf or shifts.ics under /feeds/",
         )
     };
     let path = call.path_parameter("rest");
@@ -169,7 +177,8 @@ pub(crate) async fn serve<S: Service>(call: Call<S>) -> Result<Response, Problem
     let predicate = move |entry: &ArchiveEntry| {
         file.includes(entry) && !(is_misp && entry.summary.is_sealed && clearance < Tlp::Amber)
     };
-    let kind = if matches!(file, FeedFile::Roster(_)) { RecordKind::Contact } else { RecordKind::Alert };
+    let kind =
+        if matches!(file, FeedFile::Roster(_) | FeedFile::Shifts(_)) { RecordKind::Contact } else { RecordKind::Alert };
     let limit = if matches!(file, FeedFile::CapFeed(_)) { ATOM_ENTRIES_MAX } else { usize::MAX };
     let archive = call.service().archive();
     let mut publisher = archive.publisher();
@@ -213,25 +222,29 @@ pub(crate) async fn serve<S: Service>(call: Call<S>) -> Result<Response, Problem
     }
 
     let (shared_publisher, api, caller) = (publisher.clone(), call.api.clone(), call.caller.clone());
+    let is_calendar = matches!(file, FeedFile::Shifts(_));
     let read = move |records: Vec<ArchiveEntry>| {
         let (publisher, api, caller) = (shared_publisher.clone(), api.clone(), caller.clone());
         blocking(archive.clone(), move |archive| {
-            let (mut text, mut sources) = (String::new(), Vec::new());
+            let (mut text, mut sources, mut contacts) = (String::new(), Vec::new(), Vec::new());
             for entry in &records {
                 // A record whose label was raised after the selection appears at the next poll.
                 let record = archive.read(entry, clearance)?.filter(|record| record.view.summary().tlp <= tlp);
                 let Some(record) = record else { continue };
-                if let Some(piece) = file.chunk(&record, &publisher, base_path).filter(|piece| !piece.is_empty()) {
+                let piece = file.chunk(&record, &publisher, base_path).unwrap_or_default();
+                let contact = current_contact(&record).filter(|_| is_calendar);
+                if !piece.is_empty() || contact.is_some() {
                     text.push_str(&piece);
+                    contacts.extend(contact.map(|contact| (contact.clone(), record.history.modified)));
                     sources.extend(Some(record.id_and_label(entry)).filter(|(_, label)| *label <= clearance));
                 }
             }
             audit_reads(&api.shared.service, &caller, file.action(), sources);
-            Ok(text)
+            Ok(if is_calendar { icalendar::calendar(&contacts) } else { text })
         })
     };
     let body: Body = match file {
-        FeedFile::MispEvent(_) | FeedFile::CapMessage(_) | FeedFile::CsafDocument(_) => {
+        FeedFile::MispEvent(_) | FeedFile::CapMessage(_) | FeedFile::CsafDocument(_) | FeedFile::Shifts(_) => {
             Some(read(records).await?).filter(|text| !text.is_empty()).ok_or_else(not_found)?.into()
         }
         FeedFile::CapFeed(_) => {

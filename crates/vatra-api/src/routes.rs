@@ -8,6 +8,7 @@ pub(crate) mod contacts;
 pub(crate) mod desk;
 pub(crate) mod erasures;
 pub(crate) mod exercises;
+pub(crate) mod incidents;
 pub(crate) mod indicators;
 pub(crate) mod links;
 pub(crate) mod login;

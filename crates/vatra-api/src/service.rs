@@ -8,6 +8,7 @@ mod desk;
 mod node;
 mod records;
 mod subscriptions;
+mod threads;
 
 pub use archive::*;
 pub use audit::*;
@@ -17,6 +18,7 @@ pub use desk::*;
 pub use node::*;
 pub use records::*;
 pub use subscriptions::*;
+pub use threads::*;
 
 /// A node that provides every resource. This trait is implemented automatically.
 pub trait Service:
@@ -24,6 +26,7 @@ pub trait Service:
     + ContactService
     + ClaimService
     + DeskService
+    + IncidentService
     + HealthService
     + MaintenanceService
     + LinkService
@@ -45,6 +48,7 @@ impl<S> Service for S where
         + ContactService
         + ClaimService
         + DeskService
+        + IncidentService
         + HealthService
         + MaintenanceService
         + LinkService

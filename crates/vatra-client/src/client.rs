@@ -10,7 +10,7 @@ use reqwest::{Body, Method, Url, redirect};
 use rustls::{ClientConfig, RootCertStore};
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep, timeout};
-use vatra_api_types::routes::{CreateAlert, CreateAlerts, ImportBundle};
+use vatra_api_types::routes::{CreateAlert, CreateAlerts, ImportBundle, UploadAttachment};
 use vatra_api_types::{
     BUNDLE_TYPE, BulkLine, BundleLine, CreateOutcome, Endpoint, IdempotencyKey, Lines, NDJSON, Preview, Raw,
     RawRequest, Receipt, StreamParameters,
@@ -178,7 +178,9 @@ impl Client {
     /// # Errors
     /// See [`Error`]. A rejected line is reported in its result instead.
     pub async fn publish_bulk(&self, request: CreateAlerts, lines: Bytes) -> Result<LineStream<BulkLine>, Error> {
-        self.upload(&request, NDJSON, lines.len() as u64, lines.into()).await
+        self.upload(&request, HeaderValue::from_static(NDJSON), lines.len() as u64, lines.into())
+            .await
+            .map(LineStream::new)
     }
 
     /// Imports a bundle of `bytes` bytes, and returns the progress followed by the result.
@@ -186,7 +188,22 @@ impl Client {
     /// # Errors
     /// See [`Error`]. An invalid bundle is reported in the last line instead.
     pub async fn import_bundle(&self, bundle: Body, bytes: u64) -> Result<LineStream<BundleLine>, Error> {
-        self.upload(&ImportBundle {}, BUNDLE_TYPE, bytes, bundle).await
+        self.upload(&ImportBundle {}, HeaderValue::from_static(BUNDLE_TYPE), bytes, bundle).await.map(LineStream::new)
+    }
+
+    /// Attaches a file of `bytes` bytes to an alert. Repeating the call changes nothing.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub async fn attach(
+        &self,
+        request: UploadAttachment,
+        media_type: &str,
+        file: Body,
+        bytes: u64,
+    ) -> Result<Receipt, Error> {
+        let media_type = media_type.parse().map_err(|_| Error::Usage(format!("invalid media type {media_type:?}")))?;
+        self.upload(&request, media_type, bytes, file).await?.json().await
     }
 
     /// Opens an event stream that reconnects by itself. It connects on the first call to [`Events::next`].
@@ -267,15 +284,15 @@ impl Client {
         result
     }
 
-    async fn upload<T>(
+    async fn upload(
         &self,
-        request: &impl Endpoint<Response = Lines<T>>,
-        media_type: &'static str,
+        request: &impl Endpoint,
+        media_type: HeaderValue,
         bytes: u64,
         body: Body,
-    ) -> Result<LineStream<T>, Error> {
+    ) -> Result<Download, Error> {
         let mut request = encode(request)?;
-        request.headers.extend([(CONTENT_TYPE, HeaderValue::from_static(media_type)), (CONTENT_LENGTH, bytes.into())]);
+        request.headers.extend([(CONTENT_TYPE, media_type), (CONTENT_LENGTH, bytes.into())]);
         let same_node = self.only(self.url());
         match self.attempt(&request, body).await {
             // A node that refuses an upload closes the connection, and the failed write can hide its response. Without a
@@ -287,7 +304,7 @@ impl Client {
                     _ => Err(unreachable),
                 }
             }
-            result => result.map(LineStream::new),
+            result => result,
         }
     }
 }

@@ -113,15 +113,39 @@ Agreement = Literal["strongly-disagree", "disagree", "neutral", "agree", "strong
 Severity = Literal["unknown", "minor", "moderate", "severe", "extreme"]
 
 
-class Answered(TypedDict):
+class _AnsweredRequired(TypedDict):
     severity: Severity
     version: str
+
+
+class _AnsweredOptional(TypedDict, total=False):
+    instruction: str
+
+
+class Answered(_AnsweredRequired, _AnsweredOptional):
+    pass
 
 
 Assessment = Literal["unknown", "not-affected", "investigating", "affected", "contained", "recovered"]
 
 
 Assistance = Literal["none", "requested", "offered"]
+
+
+class _CommentRequired(TypedDict):
+    at: str
+    by: str
+    id: str
+    number: int
+    text: str
+
+
+class _CommentOptional(TypedDict, total=False):
+    to: Union[str, None]
+
+
+class Comment(_CommentRequired, _CommentOptional):
+    pass
 
 
 Outlook = Literal["improving", "stable", "worsening"]
@@ -194,6 +218,8 @@ class _ResponseViewOptional(TypedDict, total=False):
     assessment: Union[Assessment, None]
     assistance: Union[Assistance, None]
     assistance_text: Union[str, None]
+    cleared: dict[str, str]
+    comments: list[Comment]
     conflicts: dict[str, list[Scalar]]
     contact: Union[str, None]
     impact: Union[Impact, None]
@@ -246,6 +272,8 @@ class _TranslationRequired(TypedDict):
 
 class _TranslationOptional(TypedDict, total=False):
     body: str
+    outdated: bool
+    source: Union[str, None]
 
 
 class Translation(_TranslationRequired, _TranslationOptional):

@@ -9,7 +9,7 @@ use vatra_model::schema::contact_elements::Phone;
 use vatra_model::schema::enums::{Assessment, Severity, Tlp};
 use vatra_model::{Audience, MemberCode, NodeKey, RecordId, WallMs};
 
-use crate::Claim;
+use crate::{Attention, Claim};
 
 /// Identity of the node that serves the API.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
@@ -161,14 +161,16 @@ pub struct DutyReport {
     pub at: WallMs,
     /// Start of the period in which alerts count as new.
     pub since: WallMs,
-    /// Alerts received since `since`, most severe first.
+    /// Alerts received since `since`, ordered by class and then by severity.
     pub new: Vec<DutyAlert>,
-    /// Active alerts that have not reached every member.
+    /// Active alerts that have not reached every member, and endings that have not reached an unreachable member.
     pub not_reached: Vec<DutyAlert>,
-    /// Other members' alerts that this member has not acknowledged.
+    /// Other members' alerts that this member has not acknowledged. Bulk alerts need no acknowledgement.
     pub unanswered: Vec<DutyAlert>,
-    /// Alerts whose severity was raised after this member acknowledged them.
+    /// Alerts whose severity was raised, or whose instruction was changed, after this member acknowledged them.
     pub changed_since_answer: Vec<DutyAlert>,
+    /// The attention list.
+    pub attention: Attention,
     /// On-call contact of each member.
     pub on_call: Vec<OnCall>,
 }
@@ -182,6 +184,10 @@ pub struct DutyAlert {
     pub code: String,
     /// Member that owns the alert.
     pub owner: MemberCode,
+    /// Class of the alert. `bulk` marks an import.
+    pub class: vatra_model::Class,
+    /// Status of the alert.
+    pub status: vatra_model::schema::enums::AlertStatus,
     /// Alert severity.
     pub severity: Severity,
     /// TLP label of the alert.

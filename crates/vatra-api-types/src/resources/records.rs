@@ -111,6 +111,9 @@ pub struct BoardAlert {
     pub alert: Stored<AlertView>,
     /// Delivery and acknowledgement state of the alert for every member of the charter.
     pub members: BTreeMap<MemberCode, MemberProgress>,
+    /// Other alerts of the same owner about the same item. Present only with `grouped`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub same_item: Vec<SameItem>,
 }
 
 /// An alert with its conflict details and claim.

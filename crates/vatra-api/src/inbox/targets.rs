@@ -165,6 +165,7 @@ async fn own_alerts(
         before: None,
         limit: PAGE_ITEMS_MAX,
         is_grouped: false,
+        is_by_urgency: false,
         bytes_max: usize::MAX,
         wants_total: false,
     };

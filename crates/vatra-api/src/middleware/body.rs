@@ -7,18 +7,21 @@ use axum::http::header::{CONTENT_ENCODING, CONTENT_LENGTH, HeaderMap};
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt as _;
 use vatra_api_types::Problem;
-use vatra_api_types::limits::BODY_BYTES_MAX;
 
 use crate::middleware::pool::Reservation;
 
 /// Reads `body` to the end, reserving memory for the bytes actually received rather than for the declared length.
-pub(crate) async fn collect_body(mut body: Body, mut memory: Reservation) -> Result<(Bytes, Reservation), Problem> {
+pub(crate) async fn collect_body(
+    mut body: Body,
+    bytes_max: usize,
+    mut memory: Reservation,
+) -> Result<(Bytes, Reservation), Problem> {
     let mut bytes = BytesMut::new();
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|_broken| Problem::bad_request("request body was truncated"))?;
         let Ok(data) = frame.into_data() else { continue };
-        if bytes.len() + data.len() > BODY_BYTES_MAX {
-            return Err(Problem::too_large("request body", BODY_BYTES_MAX as u64));
+        if bytes.len() + data.len() > bytes_max {
+            return Err(Problem::too_large("request body", bytes_max as u64));
         }
         memory.grow(data.len())?;
         bytes.extend_from_slice(&data);

@@ -1,15 +1,20 @@
 //! Handlers for the contact and roster routes.
 
+use std::sync::Arc;
+
 use serde_json::json;
-use vatra_api_types::routes::{CreateContact, ListContacts, ReadContact, ReadRoster, RemoveContact, UpdateContact};
-use vatra_api_types::{ListParameters, PageResponse, Problem, Receipt, RosterPage, Stored};
+use vatra_api_types::routes::{
+    CreateContact, ExtractContacts, ListContacts, ReadContact, ReadRoster, RemoveContact, UpdateContact,
+};
+use vatra_api_types::{ExtractedContacts, ListParameters, PageResponse, Problem, Receipt, RosterPage, Stored};
+use vatra_formats::import::vcard::{self, Cards};
 use vatra_model::view::ContactView;
 
 use crate::context::Call;
 use crate::response::{Handled, Reply, filter_problem};
 use crate::routes::pages::{RecordList, list_query, more_records, page_reply, record_page, to_chunk};
 use crate::routes::records::{located, update_reply, view_reply};
-use crate::service::{ListQuery, NewContact, Service, idempotent_nonce};
+use crate::service::{ListQuery, NewContact, Service, blocking, idempotent_nonce};
 
 pub(crate) async fn list<S: Service>(
     call: Call<S>,
@@ -25,6 +30,15 @@ pub(crate) async fn create<S: Service>(
     let nonce = key.map(|key| idempotent_nonce(&call.caller, &key.0, 0));
     let receipt = call.service().create_contact(&call.caller, NewContact { draft, nonce }).await?;
     Ok(located(Reply::json(&receipt), "/api/v1/contacts", &receipt))
+}
+
+pub(crate) async fn extract<S: Service>(
+    call: Call<S>,
+    ExtractContacts { body }: ExtractContacts,
+) -> Handled<ExtractedContacts> {
+    let _slot = call.api.shared.pools.searches.acquire(&call.caller, 1)?;
+    let Cards { contacts, warnings } = blocking(Arc::new(body.text), |text| Ok(vcard::read(text)?)).await?;
+    Ok(Reply::json(&ExtractedContacts { contacts, warnings }))
 }
 
 pub(crate) async fn read<S: Service>(call: Call<S>, ReadContact { id }: ReadContact) -> Handled<Stored<ContactView>> {

@@ -1,7 +1,8 @@
 //! Handlers for the duty desk: client identity, charter, audiences, alert board, mesh topology and shift report.
 
+use vatra_api_types::limits::PAGE_BYTES_MAX;
 use vatra_api_types::routes::{ListAudiences, ReadBoard, ReadCharter, ReadDuty, ReadMe, ReadMesh};
-use vatra_api_types::{Audiences, BoardAlert, CharterStatus, DutyReport, Me, MeshStatus, PageResponse, Problem};
+use vatra_api_types::{Audiences, BoardAlert, CharterStatus, DutyReport, Me, MeshStatus, PageResponse};
 
 use crate::context::Call;
 use crate::middleware::audit::audit_reads_by_id;
@@ -38,16 +39,14 @@ pub(crate) async fn audiences<S: Service>(call: Call<S>, _: ListAudiences) -> Ha
 
 pub(crate) async fn board<S: Service>(
     call: Call<S>,
-    ReadBoard { query }: ReadBoard,
+    ReadBoard { newest_first, query }: ReadBoard,
 ) -> Handled<PageResponse<BoardAlert>> {
     let mut query = list_query(&call, query)?;
-    if query.filter.has("status") {
-        return Err(Problem::parameter(
-            "status",
-            "status is not supported here, because the board lists only active alerts; use another list route",
-        ));
+    if !query.filter.has("status") {
+        query.filter.add("status", "active").map_err(filter_problem)?;
     }
-    query.filter.add("status", "active").map_err(filter_problem)?;
+    // Each chunk sorts all matches, so read the page in one.
+    (query.is_by_urgency, query.bytes_max) = (!newest_first, PAGE_BYTES_MAX);
     record_page(&call, RecordList::Board, query).await
 }
 
@@ -58,6 +57,7 @@ pub(crate) async fn duty<S: Service>(call: Call<S>, ReadDuty { since }: ReadDuty
     let alerts = [&report.new, &report.not_reached, &report.unanswered, &report.changed_since_answer];
     let contacts = report.on_call.iter().filter_map(|on_call| on_call.contact);
     let records = alerts.into_iter().flatten().map(|alert| alert.id).chain(contacts);
+    let records = records.chain(report.attention.items.iter().map(|item| item.alert));
     audit_reads_by_id(call.service(), &call.caller, "readDuty", records);
     Ok(Reply::json(&report))
 }

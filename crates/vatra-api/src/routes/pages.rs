@@ -207,6 +207,7 @@ pub(crate) fn list_query<S: Service>(call: &Call<S>, parameters: ListParameters)
         indicator,
         clearance: call.caller.clearance(),
         is_grouped: grouped,
+        is_by_urgency: false,
         // Grouping scans the whole list, so read the page in one chunk instead of repeating the scan.
         bytes_max: if grouped { PAGE_BYTES_MAX } else { PAGE_CHUNK_BYTES },
         wants_total: true,

@@ -105,6 +105,9 @@ impl<'s, S: Service> AuditGuard<'s, S> {
             Operation::ReadAlertIndicators => "readAlertIndicators",
             Operation::ReadAlertHistory => "readAlertHistory",
             Operation::ReadAlertReach => "readAlertReach",
+            Operation::ListComments => "listComments",
+            Operation::ListAttachments => "listAttachments",
+            Operation::DownloadAttachment => "downloadAttachment",
             Operation::ReadContact => "readContact",
             _ => return,
         };

@@ -240,6 +240,8 @@ pub struct ListQuery {
     pub limit: usize,
     /// Whether to group one owner's alerts about the same item, listing the others under `same_item`.
     pub is_grouped: bool,
+    /// Whether to order by class and severity before recency. Cursors are then valid only for this order.
+    pub is_by_urgency: bool,
     /// Size limit in bytes. The item that reaches it is the last of the page.
     pub bytes_max: usize,
     /// Whether [`Page::total`] must be computed.

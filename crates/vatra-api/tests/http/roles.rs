@@ -9,7 +9,7 @@ use crate::harness::{Server, TestConfig};
 
 fn path_of(route: &Route, alert: &str, contact: &str) -> String {
     let id = if route.path.contains("contacts") { contact } else { alert };
-    route.path.replace("{id}", id).replace("{member}", "UA")
+    route.path.replace("{id}", id).replace("{member}", "UA").replace("{sha256}", &"ab".repeat(32))
 }
 
 fn ids(server: &Server) -> (String, String) {

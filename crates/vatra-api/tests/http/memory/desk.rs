@@ -65,6 +65,7 @@ pub(super) fn duty(since: Option<WallMs>) -> DutyReport {
         unreachable: true,
     };
     DutyReport {
+        attention: Default::default(),
         tlp: Tlp::Green,
         at: WallMs(5),
         since: since.unwrap_or(WallMs(1)),

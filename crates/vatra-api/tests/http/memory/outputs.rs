@@ -118,3 +118,30 @@ impl AuditService for super::Node {
         None
     }
 }
+
+/// Stubs only: these operations are tested against real nodes.
+impl IncidentService for super::Node {
+    async fn attention(&self, _: Tlp) -> Result<Attention, ServiceError> {
+        Ok(Attention::default())
+    }
+
+    async fn comments(&self, _: RecordId, tlp: Tlp) -> Result<Comments, ServiceError> {
+        Ok(Comments { tlp, items: Vec::new() })
+    }
+
+    async fn related(&self, _: RecordId, _: Tlp) -> Result<RelatedAlerts, ServiceError> {
+        Ok(RelatedAlerts { items: Vec::new(), index_behind: false })
+    }
+
+    async fn attachments(&self, _: RecordId, tlp: Tlp) -> Result<Attachments, ServiceError> {
+        Ok(Attachments { tlp, items: Vec::new() })
+    }
+
+    async fn attach(&self, _: &Caller, _: RecordId, _: vatra_api::File) -> Result<Receipt, ServiceError> {
+        no_site()
+    }
+
+    async fn download(&self, _: RecordId, _: String, _: Tlp) -> Result<vatra_api::File, ServiceError> {
+        Err(ServiceError::new(ServiceErrorKind::Conflict, "the fake node has no files"))
+    }
+}
