@@ -94,6 +94,8 @@ pub struct NodeConfig {
     pub peers: Vec<PeerConfig>,
     /// Resource limits.
     pub limits: LimitsConfig,
+    /// Acknowledgement deadlines.
+    pub attention: AttentionConfig,
     /// Minimum level of logged messages.
     pub log_level: LogLevel,
     /// Problems that do not prevent the node from running.
@@ -179,6 +181,22 @@ impl PeerConfig {
     pub(crate) fn is_obsolete(&self, own: &NodeCertificate, source: PeerSource, charter: &Charter) -> bool {
         let peer = self.certificate.certificate();
         source == PeerSource::Charter && is_sibling(own, peer) && charter.is_revoked(peer.member, &peer.key)
+    }
+}
+
+/// Settings of the `[attention]` section.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct AttentionConfig {
+    /// Time in which other members should acknowledge our flash alerts, in seconds.
+    pub flash_deadline_s: u32,
+    /// Time in which other members should acknowledge our priority alerts, in seconds.
+    pub priority_deadline_s: u32,
+}
+
+impl AttentionConfig {
+    /// Returns the acknowledgement deadline for alerts of `class` in milliseconds, if they have one.
+    pub fn deadline_ms(&self, class: vatra_model::Class) -> Option<u64> {
+        [self.flash_deadline_s, self.priority_deadline_s].get(class as usize).map(|seconds| u64::from(*seconds) * 1000)
     }
 }
 
@@ -269,6 +287,7 @@ impl NodeConfig {
             api,
             store: file.store(dir)?,
             limits: file.limits()?,
+            attention: file.attention()?,
             log_level: file.log_level()?,
             name: identity.name,
             member: identity.member,

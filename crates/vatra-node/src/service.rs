@@ -3,12 +3,15 @@
 
 mod administration;
 mod archive;
+mod attention;
+mod attention_mail;
 mod audiences;
 mod audit_sinks;
 mod auditing;
 mod bundles;
 mod doctor;
 mod duty_desk;
+mod incidents;
 mod indicators;
 mod labels;
 pub(crate) mod lists;
@@ -42,7 +45,7 @@ use vatra_api_types::{
     IndicatorPage, LogHead, LookupResult, Preview, Reach, ReaddressRequest, ReaddressResult, Receipt, ReloadResult,
     ServiceError, ServiceErrorKind, Status,
 };
-use vatra_model::draft::{AlertDraft, AlertPatch, Patched, ResponseDraft, SetPatch};
+use vatra_model::draft::{AlertDraft, AlertPatch, CommentDraft, Patched, ResponseDraft, SetPatch};
 use vatra_model::schema::alert_elements::TimelineEntry;
 use vatra_model::schema::enums::{AlertStatus, Tlp};
 use vatra_model::{MemberCode, Position, RecordId, RecordKind};
@@ -97,6 +100,7 @@ struct Inner {
     sinks: SinkInspector,
     store_id: StoreId,
     bundles: Arc<Bundles>,
+    attention: attention::AttentionCache,
 }
 
 impl NodeService {
@@ -123,6 +127,7 @@ impl NodeService {
             sinks: SinkInspector::new(&config),
             store_id: node.store_id,
             bundles: Arc::new(Bundles::new(node.shared.clone(), running.clone())),
+            attention: Default::default(),
             config: running,
             reloads,
         };
@@ -239,7 +244,25 @@ impl AlertService for NodeService {
         self.patch(caller, LocalOp::PatchAlert { record: id, patch: Box::new(patch) }, tlp, if_match).await
     }
 
-    async fn respond(&self, caller: &Caller, id: RecordId, response: ResponseDraft) -> Result<Receipt, ServiceError> {
+    async fn respond(
+        &self,
+        caller: &Caller,
+        id: RecordId,
+        mut response: ResponseDraft,
+    ) -> Result<Receipt, ServiceError> {
+        // A note replaces the previous one, so keep each in the thread too.
+        if let Some(text) = response.note.as_new().cloned() {
+            let by = response.acknowledged.as_new().map_or(caller.name(), |it| &it.by).to_owned();
+            response.comment = Some(CommentDraft { id: None, by, to: None, text });
+        }
+        if let Some(to) = response.comment.as_ref().and_then(|comment| comment.to)
+            && self.trust().charter().current().member(to).is_none()
+        {
+            let detail = format!("{to} is not a member of this federation");
+            return Err(ServiceError::new(ServiceErrorKind::Invalid, detail)
+                .with_field("to")
+                .with_remedy("correct the code"));
+        }
         let options = call_options(caller, IfMatch::default());
         self.call_one(LocalOp::Respond { record: id, draft: Box::new(response) }, options).await
     }

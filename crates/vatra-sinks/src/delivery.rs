@@ -8,18 +8,20 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
+use vatra_api_types::AttentionItem;
 pub use vatra_api_types::Failure;
 use vatra_model::draft::DraftError;
 use vatra_model::pacing::Backoff;
 use vatra_model::schema::enums::Tlp;
-use vatra_model::{Position, RecordId, WallMs};
+use vatra_model::{Class, Position, RecordId, WallMs};
 use vatra_stream::{EncodedEvent, EventType, Item, StreamError, Subscription};
 
 use crate::config::{SinkConfig, SinkKind};
 use crate::connect::Endpoint;
-use crate::email::Email;
+use crate::email::{Email, compose_attention};
 use crate::message::{Message, SendError};
 use crate::nats::Nats;
 use crate::syslog;
@@ -183,11 +185,36 @@ impl Sink {
             }
             let events =
                 items.iter().filter_map(|item| if let Item::Event(event) = item { self.message(event) } else { None });
+            // Imports send no mail. A feed can have thousands of items.
+            let is_for_people = |message: &Message| {
+                message.is_notable && message.encoded.summary().is_none_or(|it| it.class != Some(Class::Bulk))
+            };
             let batch = Vec::from_iter(
-                events.filter(|message| message.is_notable || !matches!(self.transport, Transport::Email(_))),
+                events.filter(|message| !matches!(self.transport, Transport::Email(_)) || is_for_people(message)),
             );
             self.send(batch, &subscription, progress).await?;
             progress.send_modify(|progress| progress.position = subscription.position());
+        }
+    }
+
+    /// Sends attention items in one message. Does nothing unless this is an e-mail sink and there are items.
+    ///
+    /// # Errors
+    /// Returns the reason if the message should be retried. A message that the relay rejects permanently is dropped.
+    pub async fn send_attention(&mut self, items: &[AttentionItem]) -> Result<(), String> {
+        let (Transport::Email(email), Some(first)) = (&mut self.transport, items.first()) else { return Ok(()) };
+        if !(self.is_permitted)() {
+            return Err("the sink may no longer deliver".to_owned());
+        }
+        items.iter().for_each(|item| (self.on_sent)(item.alert, item.tlp));
+        // The same items get the same message id on every node, so that a mailbox can discard a duplicate.
+        let keys = String::from_iter(items.iter().map(|item| format!("{} {}\n", item.alert, item.key)));
+        let id = format!("attention.{}", hex::encode(&Sha256::digest(keys)[..16]));
+        let (thread, content) = (first.alert.to_string(), compose_attention(items, self.whole));
+        match timeout(SEND_TIMEOUT, email.send_text(&id, &thread, content)).await {
+            Ok(Err(SendError::Unavailable(reason))) => Err(reason),
+            Ok(_) => Ok(()),
+            Err(elapsed) => Err(elapsed.to_string()),
         }
     }
 

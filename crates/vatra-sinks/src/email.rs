@@ -8,10 +8,15 @@ use lettre::message::header::ContentType;
 use lettre::transport::smtp::client::{Certificate, CertificateStore, Identity, Tls, TlsParameters};
 use lettre::{AsyncSmtpTransport, AsyncTransport, Tokio1Executor};
 use url::Url;
+use vatra_api_types::AttentionItem;
 use vatra_model::draft::DraftError;
+use vatra_model::schema::enums::Tlp;
 
 use crate::config::{SinkConfig, host};
 use crate::message::{Message, SendError};
+
+/// Maximum number of attention items that one message describes.
+const ATTENTION_ITEMS_MAX: usize = 50;
 
 pub(crate) struct Email {
     relay: AsyncSmtpTransport<Tokio1Executor>,
@@ -55,16 +60,22 @@ impl Email {
     /// Sends the message in a separate envelope for each recipient, so that one invalid mailbox does not block the
     /// others.
     pub(crate) async fn send(&mut self, message: &Message) -> Result<(), SendError> {
+        self.send_text(message.attribute("id"), message.attribute("subject"), compose(message)).await
+    }
+
+    /// Sends a subject and body under the id `name`, in the thread of the record `thread`.
+    pub(crate) async fn send_text(
+        &mut self,
+        name: &str,
+        thread: &str,
+        (subject, text): (String, String),
+    ) -> Result<(), SendError> {
         let id = |name: &str| format!("<{name}@{}>", self.from.email.domain());
-        let (subject, text) = compose(message);
         let mail = self.to.iter().fold(lettre::Message::builder(), |mail, to| mail.to(to.clone()));
-        let mail = mail
-            .from(self.from.clone())
-            .message_id(Some(id(message.attribute("id"))))
-            .references(id(message.attribute("subject")));
+        let mail = mail.from(self.from.clone()).message_id(Some(id(name))).references(id(thread));
         let mail = mail.subject(subject).header(ContentType::TEXT_PLAIN).body(text)?.formatted();
-        if self.sent.0 != message.attribute("id") {
-            self.sent = (message.attribute("id").to_owned(), BTreeSet::new());
+        if self.sent.0 != name {
+            self.sent = (name.to_owned(), BTreeSet::new());
         }
         let (mut rejected, mut failed) = (None, None);
         for (index, to) in self.to.iter().enumerate() {
@@ -99,6 +110,40 @@ fn tls(config: &SinkConfig, url: &Url) -> Result<TlsParameters, lettre::transpor
         tls = tls.identify_with(Identity::from_pem(pem.as_bytes(), pem.as_bytes())?);
     }
     tls.build()
+}
+
+/// Returns the subject and body for one or more attention items.
+///
+/// The content of a restricted alert is included only if `whole` is set, and never in the subject.
+pub(crate) fn compose_attention(items: &[AttentionItem], whole: bool) -> (String, String) {
+    let label = |tlp: Tlp| format!("TLP:{}", tlp.as_str().to_uppercase());
+    let is_open = |item: &AttentionItem| !item.sealed && item.tlp <= Tlp::Green;
+    let summary =
+        |item: &AttentionItem| format!("{} {}: {} {}", label(item.tlp), item.headline(), item.owner, item.code);
+    let describe = |item: &AttentionItem| {
+        let mut lines = vec![summary(item)];
+        if is_open(item) || whole {
+            lines[0] += &format!(": {}", item.title);
+            // Quote the text, so that it cannot imitate another item.
+            lines.extend(item.detail().lines().map(|line| format!("> {line}")));
+        } else {
+            lines.extend(item.phone.is_some().then(|| item.detail()));
+        }
+        lines.push(format!("For full details, run: vatra alert show {}", item.alert));
+        lines.join("\n")
+    };
+    let mut text = Vec::from_iter(items.iter().take(ATTENTION_ITEMS_MAX).map(describe));
+    let subject = match items {
+        [only] if is_open(only) => format!("{}: {}", summary(only), only.title),
+        [only] => summary(only),
+        _ => {
+            let strictest = items.iter().map(|item| item.tlp).max().unwrap_or(Tlp::Clear);
+            text.insert(0, format!("{} {} items need attention", label(strictest), items.len()));
+            text.push("To list all open items, run: vatra duty".to_owned());
+            text[0].clone()
+        }
+    };
+    (subject, text.join("\n\n") + "\n")
 }
 
 /// Returns the subject and body of the e-mail. TLP 2.0 requires the label at the start of both.

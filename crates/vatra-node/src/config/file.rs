@@ -299,6 +299,19 @@ impl ConfigFile {
         })
     }
 
+    /// Returns the `[attention]` section.
+    pub(super) fn attention(&self) -> Result<super::AttentionConfig, ConfigError> {
+        let schema::RawAttention { flash_deadline_s: flash, priority_deadline_s: priority } = &self.raw.attention;
+        Ok(super::AttentionConfig {
+            flash_deadline_s: self.number("attention.flash_deadline_s", flash.as_ref(), schema::FLASH_DEADLINE)?,
+            priority_deadline_s: self.number(
+                "attention.priority_deadline_s",
+                priority.as_ref(),
+                schema::PRIORITY_DEADLINE,
+            )?,
+        })
+    }
+
     /// Returns `sealing.hold`, the members from which sealed records are withheld.
     ///
     /// Unknown codes are rejected, because a typing error would otherwise silently have no effect.

@@ -25,6 +25,8 @@ pub(super) const LINKS: Integer<usize> = Integer { default: LINKS_MAX, min: 1, m
 pub(super) const ORIGIN_RATE: Integer<u32> = Integer { default: 200, min: 1, max: 100_000 };
 pub(super) const SUBSCRIBERS: Integer<usize> = Integer { default: 4096, min: 1, max: 4096 };
 pub(super) const BUNDLE_MIB: Integer<u32> = Integer { default: 256, min: 1, max: 65_536 };
+pub(super) const FLASH_DEADLINE: Integer<u32> = Integer { default: 900, min: 1, max: 604_800 };
+pub(super) const PRIORITY_DEADLINE: Integer<u32> = Integer { default: 7200, min: 1, max: 604_800 };
 /// Default store directory, relative to the node directory.
 pub(super) const STORE_DIR: &str = "store";
 
@@ -50,6 +52,8 @@ pub(super) struct Raw {
     pub sinks: RawSinks,
     #[serde(default)]
     pub blocklists: RawBlocklists,
+    #[serde(default)]
+    pub attention: RawAttention,
 }
 
 /// Identity of the node. The name, member and site must match the certificate. Changes require a restart.
@@ -246,6 +250,19 @@ pub(super) struct RawLimits {
     /// Maximum size of an imported bundle in MiB.
     #[cfg_attr(test, schemars(with = "Option<u32>", transform = BUNDLE_MIB.annotate()))]
     pub bundle_mib: Option<Spanned<toml::Value>>,
+}
+
+/// Deadlines for the [attention list](../concepts/attention.md). Use the same values on all nodes of a member.
+#[derive(Debug, Default, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields)]
+pub(super) struct RawAttention {
+    /// Seconds after which a member that has not acknowledged one of our flash alerts is listed.
+    #[cfg_attr(test, schemars(with = "Option<u32>", transform = FLASH_DEADLINE.annotate()))]
+    pub flash_deadline_s: Option<Spanned<toml::Value>>,
+    /// Seconds after which a member that has not acknowledged one of our priority alerts is listed.
+    #[cfg_attr(test, schemars(with = "Option<u32>", transform = PRIORITY_DEADLINE.annotate()))]
+    pub priority_deadline_s: Option<Spanned<toml::Value>>,
 }
 
 /// Logging to standard error.

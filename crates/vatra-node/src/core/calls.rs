@@ -262,8 +262,8 @@ impl NodeCore {
 
     /// Submits an operation's changes to the replica for signing.
     ///
-    /// The alert goes first, and its parts are sent no more urgently than routine. Parts are large and must not delay
-    /// other urgent alerts on a low-bandwidth link.
+    /// The alert goes first, and its parts are sent no more urgently than routine, or bulk for a file. Parts are large
+    /// and must not delay other urgent alerts on a low-bandwidth link.
     fn submit_writes(
         &mut self,
         now: Now,
@@ -274,9 +274,10 @@ impl NodeCore {
         effects: &mut Vec<Effect>,
     ) -> Result<(), LocalError> {
         let (tier, mut bytes) = (writes.quota_tier(), 0);
+        let parts_class = if writes.is_upload() { Class::Bulk } else { writes.class.max(Class::Routine) };
         let groups = [
             (false, writes.class, writes.own, writes.kept_fields),
-            (true, writes.class.max(Class::Routine), writes.parts, Vec::new()),
+            (true, parts_class, writes.parts, Vec::new()),
             (true, writes.class, writes.superseded.into_iter().map(|change| *change).collect(), Vec::new()),
         ];
         // Validate and encode every group before signing any, so that a rejected operation writes nothing.
@@ -396,6 +397,10 @@ impl NodeCore {
         if let (LocalOp::Readdress { request, .. }, Some(alert)) = (&op, view.as_alert()) {
             return self.readdress(now, snapshot, &loaded, alert, request.clone(), options);
         }
+        let op = match (op, view.as_alert()) {
+            (LocalOp::Attach { upload, .. }, Some(alert)) => return self.attach(snapshot, &loaded, alert, *upload),
+            (op, _) => op,
+        };
         let parts = |alert: &AlertView| self.projector.views.stored_parts(snapshot, alert).map_err(unreadable);
         match op.into_writes(self.editor(), &loaded, &view, parts, now.wall)? {
             Some(writes) => Ok(Outcome::Writes(writes)),

@@ -18,6 +18,7 @@ use vatra_replica::{Batch, Input, Now};
 use vatra_store::Snapshot;
 
 use super::calls::Outcome;
+use super::files::part_name;
 use super::local::{LocalError, check_writer};
 use super::{CoreError, NodeCore, StartError, error_chain};
 
@@ -61,7 +62,8 @@ impl NodeCore {
         check_writer(self.me.member, &[view.summary().owner])?;
         let unreadable = |error: ProjectionError| LocalError::Unreadable(error_chain(&error));
         let (views, mut named) = (self.views(), Vec::new());
-        for record in views.with_parts(snapshot, view.id()).map_err(unreadable)?.records() {
+        let files = view.as_alert().map(|alert| alert.file_parts(&alert.writers)).unwrap_or_default();
+        for record in views.with_parts(snapshot, view.id()).map_err(unreadable)?.records().chain(files) {
             // Always include a record's first change, regardless of its author. This tells other writers which of their
             // parts to erase.
             let all = views.changes_of(snapshot, record).map_err(unreadable)?.into_iter().enumerate();
@@ -217,18 +219,23 @@ impl NodeCore {
         self.persist_erasure_list()
     }
 
-    /// Ends the grace period of erasures that only name edits of `deleted` records, which nothing can restore any more.
+    /// Ends the grace period of erasures that only name edits and parts of `deleted` records, which nothing can restore.
     fn expedite_responses(&mut self, snapshot: &Snapshot, ledger: &ErasureLedger, deleted: &BTreeSet<RecordId>) {
         let views = self.views();
         let is_obsolete = |(change, record): &(ChangeRef, RecordId)| {
             let record = views.origins.masked_record(change, *record);
-            let stored = || views.valid_entry(snapshot, change)?.change(change.index).ok();
-            deleted.contains(&record)
-                && matches!(stored(), Some(Change::Edit(edit)) if edit.record == record)
-                && matches!(
-                    (has_position(snapshot, record), is_in_grace_period(snapshot, record)),
-                    (Ok(false), Ok(false))
-                )
+            let parent = match views.valid_entry(snapshot, change).and_then(|entry| entry.change(change.index).ok()) {
+                Some(Change::Edit(edit)) if edit.record == record => Some(record),
+                Some(Change::Create(create)) => part_name(&create).map(|name| name.alert),
+                _ => None,
+            };
+            parent.is_some_and(|parent| {
+                deleted.contains(&parent)
+                    && matches!(
+                        (has_position(snapshot, parent), is_in_grace_period(snapshot, parent)),
+                        (Ok(false), Ok(false))
+                    )
+            })
         };
         let due = ledger.all_statements().filter(|(_, _, held)| {
             !held.is_due
@@ -282,10 +289,12 @@ impl NodeCore {
             None => is_gone(record)?,
         };
         let changes = if is_erased { views.changes_of(snapshot, record)? } else { Vec::new() };
-        let own = changes
-            .iter()
-            .filter(|(entry, _)| entry.origin.member == self.me.member)
-            .map(|(entry, index)| entry.change_ref(*index));
-        Ok(own.map(|change| (change, views.origins.masked_record(&change, record))).collect())
+        let mut named = Vec::new();
+        for (entry, index) in changes.iter().filter(|(entry, _)| entry.origin.member == self.me.member) {
+            named.push((entry.change_ref(*index), record));
+            // The owner cannot name the parts of a file that was uploaded concurrently with the erasure.
+            named.extend(self.uploaded_parts(snapshot, entry, *index));
+        }
+        Ok(named.into_iter().map(|(change, record)| (change, views.origins.masked_record(&change, record))).collect())
     }
 }

@@ -14,7 +14,7 @@ use vatra_record::{Editor, Record};
 use vatra_seal::PLAIN_BYTES_MAX;
 use vatra_store::{ReadError, ReadOnlyReason};
 
-use super::ReaddressParams;
+use super::{ReaddressParams, Upload};
 use crate::config::NotAdmitted;
 
 /// The client's identity and permissions, and the precondition of a call.
@@ -76,6 +76,8 @@ pub enum LocalOp {
     PatchAlert { record: RecordId, patch: Box<AlertPatch> },
     /// Sets this member's response to an alert.
     Respond { record: RecordId, draft: Box<ResponseDraft> },
+    /// Attaches a file to an alert.
+    Attach { record: RecordId, upload: Box<Upload> },
     /// Edits a contact.
     PatchContact { record: RecordId, patch: Box<ContactPatch> },
     /// Assigns a serial number to an alert that was created without one.
@@ -243,6 +245,7 @@ impl LocalOp {
             LocalOp::Create { create, .. } | LocalOp::Upsert { create, .. } => record_id(member, create),
             LocalOp::PatchAlert { record, .. }
             | LocalOp::Respond { record, .. }
+            | LocalOp::Attach { record, .. }
             | LocalOp::PatchContact { record, .. }
             | LocalOp::Readdress { record, .. }
             | LocalOp::Erase { record, .. }
@@ -256,6 +259,7 @@ impl LocalOp {
     pub(crate) fn change_count(&self) -> usize {
         match self {
             LocalOp::Create { parts, .. } | LocalOp::Upsert { parts, .. } => 1 + parts.len(),
+            LocalOp::Attach { upload, .. } => 1 + upload.chunks.len(),
             _ => 1,
         }
     }
@@ -268,6 +272,7 @@ impl LocalOp {
             }
             LocalOp::PatchAlert { .. } | LocalOp::Readdress { .. } | LocalOp::Respond { .. } => true,
             LocalOp::PatchContact { .. }
+            | LocalOp::Attach { .. }
             | LocalOp::AssignSerial { .. }
             | LocalOp::Erase { .. }
             | LocalOp::DeleteNow { .. }
@@ -302,11 +307,13 @@ impl LocalOp {
                 return patch_writes(*patch, class, editor, record, alert, &parts);
             }
             (LocalOp::Respond { draft, .. }, View::Alert(alert)) => {
+                let desk_ops = draft.desk_ops(alert, member, now).map_err(LocalError::Invalid)?;
                 let response_ops = draft.responded_version_op(alert, member);
                 let mut ops = draft.into_ops(now, alert.responses.get(&member)).map_err(LocalError::Invalid)?;
                 if !ops.is_empty() {
                     ops.extend(response_ops);
                 }
+                ops.extend(desk_ops);
                 (SectionId::Response(member), Class::Priority, ops)
             }
             (LocalOp::PatchContact { patch, .. }, View::Contact(contact)) => {

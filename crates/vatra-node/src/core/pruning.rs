@@ -381,12 +381,14 @@ impl PruneScan {
                         return Ok(Vec::new());
                     }
                 }
-                alert.all_parts()
+                Vec::from_iter(
+                    alert.all_parts().into_iter().map(|part| part.id).chain(alert.file_parts(&[self.member])),
+                )
             }
             Some(View::Part(part)) if is_gone(part.alert)? => Vec::new(),
             _ => return Ok(Vec::new()),
         };
-        for record in parts.iter().map(|part| part.id).chain([record]) {
+        for record in parts.into_iter().chain([record]) {
             group.extend(
                 views.changes_of(snapshot, record)?.into_iter().filter(|(entry, _)| entry.origin.member == self.member),
             );

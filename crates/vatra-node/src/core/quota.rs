@@ -20,6 +20,7 @@ impl Writes {
             _ => false,
         };
         match self.own.first() {
+            _ if self.is_upload() => QuotaTier::Write,
             Some(Change::Edit(edit)) if edit.section != SectionId::Core => QuotaTier::WriteUrgent,
             Some(Change::Edit(edit)) if edit.ops.iter().any(is_ending) => QuotaTier::WriteEnding,
             _ if self.class == Class::Flash => QuotaTier::WriteUrgent,

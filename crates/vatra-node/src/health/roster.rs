@@ -24,6 +24,8 @@ pub(crate) struct RosterContact {
     pub key_expires: Option<WallMs>,
     /// Time of the last verification, or of creation if the contact was never verified.
     pub verified_at: WallMs,
+    /// Whether the contact has shifts, and the member's shifts leave a gap in the next three days.
+    pub has_gap: bool,
 }
 
 pub(super) fn check(facts: &Facts, findings: &mut Findings) {
@@ -40,6 +42,8 @@ pub(super) fn check(facts: &Facts, findings: &mut Findings) {
     let replace = "add the new key with `vatra contact update ID --key`; other members may reject the expired key or be \
              unable to use it";
     report("contact-key-ended", "have an expired key", replace, all().filter(has_expired_key).collect(), findings);
+    let (gaps, add) = (all().filter(|it| !has_expired(it) && it.has_gap), "add shifts in the console's roster");
+    report("contact-shift-gap", "have shifts that leave a gap in the next three days", add, gaps.collect(), findings);
     let call = "call them, then run `vatra contact update ID --verified`";
     report(
         "contact-unchecked",

@@ -415,6 +415,7 @@ fn shared_key_finding_names_both_addresses() {
 #[test]
 fn expired_and_unverified_roster_contacts_are_notes() {
     let contact = |name: &str| RosterContact {
+        has_gap: false,
         record: RecordId([name.len() as u8; 16]),
         name: name.to_owned(),
         valid_until: Some(WallMs(NOW.0 + 1)),
@@ -425,10 +426,15 @@ fn expired_and_unverified_roster_contacts_are_notes() {
     let expired =
         RosterContact { valid_until: Some(NOW), key_expires: Some(ago(5)), verified_at: WallMs(0), ..contact("old") };
     let expired_key = RosterContact { key_expires: Some(ago(5)), ..contact("with key") };
-    let unverified = RosterContact { verified_at: ago(183 * 86_400_000), ..contact("unchecked") };
+    let unverified = RosterContact { has_gap: true, verified_at: ago(183 * 86_400_000), ..contact("unchecked") };
     check(
         |facts| facts.contacts = vec![expired.clone(), expired_key, unverified],
-        &[(Note, "contact-ended"), (Note, "contact-key-ended"), (Note, "contact-unchecked")],
+        &[
+            (Note, "contact-ended"),
+            (Note, "contact-key-ended"),
+            (Note, "contact-shift-gap"),
+            (Note, "contact-unchecked"),
+        ],
     );
     let mut facts = healthy();
     facts.contacts = vec![expired; 9];

@@ -222,7 +222,7 @@ fn positions_of_parts(
         for number in 1..=u16::MAX {
             let of_part = all_positions(
                 snapshot,
-                part_id(PartName { alert, number }, &create.writers, *writer, create.audience.clone()),
+                part_id(PartName { alert, file: None, number }, &create.writers, *writer, create.audience.clone()),
             )?;
             if of_part.is_empty() {
                 break;

@@ -117,6 +117,9 @@ impl NodeService {
         let result = result.await;
         audit.end(result.as_ref());
         let mut receipt = result?;
+        if !self.copy_attachments(caller, record, receipt.id).await {
+            receipt.kept.push("attachments".to_owned());
+        }
         Ok(ReaddressResult { left_out: std::mem::take(&mut receipt.kept), receipt, already_delivered_to: dropped })
     }
 }

@@ -6,24 +6,25 @@ use std::sync::Arc;
 use vatra_api::{Caller, DeskService, ListQuery, Page, ViewJson};
 use vatra_api_types::limits::DUTY_ALERTS_MAX;
 use vatra_api_types::{
-    AlertProgress, AudienceStatus, CharterStatus, DutyAlert, DutyReport, Identity, MemberInfo, MemberProgress,
-    MeshLink, MeshNode, MeshStatus, OnCall, Reachability, ServiceError,
+    AlertProgress, Attention, AttentionKind, AudienceStatus, CharterStatus, DutyAlert, DutyReport, Identity,
+    MemberInfo, MemberProgress, MeshLink, MeshNode, MeshStatus, OnCall, Reachability, ServiceError,
 };
 use vatra_model::charter::CharterMember;
 use vatra_model::schema::contact_elements::Phone;
-use vatra_model::schema::enums::{AlertStatus, ContactRole, PhoneUsage, Severity, Tlp};
+use vatra_model::schema::enums::{AlertStatus, ContactRole, PhoneUsage, Tlp};
 use vatra_model::view::{ContactView, with_field};
-use vatra_model::{LogId, MemberCode, NodeKey, Position, RecordKind, WallMs};
+use vatra_model::{Audience, Class, LogId, MemberCode, NodeKey, Position, RecordKind, WallMs};
 use vatra_projection::listing::ListRow;
 use vatra_projection::origins::Origins;
 use vatra_projection::views::{ListItem, SourceEntry};
 use vatra_replica::{Cost, Replica, Trust};
 
+use super::attention::{Situation, add_phones, open_items};
 use super::lists::{self, PageItem};
 use super::{Inner, NodeService, shutdown_error};
 use crate::runtime::clock::wall;
 
-/// Maximum number of active alerts that one report examines, most severe first. This bounds its running time.
+/// Maximum number of active alerts that one report examines, most urgent first. This bounds its running time.
 const DUTY_VIEWS_MAX: usize = 20_000;
 /// Default period for which alerts count as new: one 12-hour shift.
 const SHIFT_MS: u64 = 12 * 3_600_000;
@@ -48,14 +49,14 @@ impl KnownFrontiers {
 }
 
 /// The frontiers of each member's nodes.
-struct MemberFrontiers {
+pub(super) struct MemberFrontiers {
     members: Vec<(MemberCode, Vec<BTreeMap<LogId, u64>>)>,
     own: MemberCode,
     /// Whether every other member has a node with all the entries that this node has.
     are_complete: bool,
     /// A position up to which `are_complete` applies.
     as_of: Position,
-    trust: Arc<Trust>,
+    pub(super) trust: Arc<Trust>,
     origins: Arc<Origins>,
 }
 
@@ -108,7 +109,7 @@ impl NodeService {
         response.await.map_err(|_| shutdown_error())
     }
 
-    async fn member_frontiers(&self) -> Result<MemberFrontiers, ServiceError> {
+    pub(super) async fn member_frontiers(&self) -> Result<MemberFrontiers, ServiceError> {
         let as_of = *self.inner.shared.durable.borrow();
         let mut frontiers = self.known_frontiers().await?;
         let trust = self.trust();
@@ -182,17 +183,16 @@ impl NodeService {
         Ok(MeshStatus { nodes, links })
     }
 
+    pub(super) async fn unreachable_members(&self) -> Result<Vec<MemberCode>, ServiceError> {
+        let members = self.members(&self.replica_status().await?.0).into_iter();
+        Ok(members.filter(|it| it.reachability == Reachability::Unreachable).map(|it| it.member).collect())
+    }
+
     /// Builds the duty report. `since` is the start of the shift.
     pub(super) async fn duty_report(&self, clearance: Tlp, since: Option<WallMs>) -> Result<DutyReport, ServiceError> {
-        let (frontiers, (replica, _)) = (self.member_frontiers().await?, self.replica_status().await?);
-        let unreachable: Vec<MemberCode> = self
-            .members(&replica)
-            .into_iter()
-            .filter(|member| member.reachability == Reachability::Unreachable)
-            .map(|member| member.member)
-            .collect();
+        let situation = self.situation().await?;
         self.read(move |inner| {
-            let at = wall();
+            let (at, frontiers) = (wall(), &situation.frontiers);
             let since = since.unwrap_or(WallMs(at.0.saturating_sub(SHIFT_MS)));
             let mut duty = DutyReport {
                 tlp: Tlp::Green,
@@ -202,18 +202,21 @@ impl NodeService {
                 not_reached: Vec::new(),
                 unanswered: Vec::new(),
                 changed_since_answer: Vec::new(),
-                on_call: Vec::new(),
+                attention: open_items(inner, &situation, clearance, None)?,
+                on_call: on_call(inner, &situation, clearance, true, at)?,
             };
-            let rows = active_alerts(inner, clearance);
+            add_phones(&mut duty.attention, &duty.on_call);
+            let rows = undelivered_endings(inner, &duty.attention).into_iter().chain(active_alerts(inner, clearance));
             let snapshot = inner.shared.views.reader.snapshot()?;
             let corrections = inner.current_listing().corrections().clone();
             for row in rows {
-                let may_be_missing = !frontiers.are_complete || row.summary.is_sealed || row.latest > frontiers.as_of;
+                let may_be_missing = frontiers.may_be_missing(&row);
+                let (is_active, is_feed) = (!row.summary.status.is_terminal(), row.summary.class == Some(Class::Bulk));
                 // Read an alert only if its list row shows that it may belong to a list that is not full.
                 let candidates = [
                     (row.latest_at >= since, &duty.new),
                     (may_be_missing, &duty.not_reached),
-                    (row.summary.owner != frontiers.own, &duty.unanswered),
+                    (row.summary.owner != frontiers.own && !is_feed, &duty.unanswered),
                     (row.latest != row.created, &duty.changed_since_answer),
                 ];
                 if !candidates.iter().any(|(may_belong, list)| *may_belong && list.len() < DUTY_ALERTS_MAX) {
@@ -224,14 +227,16 @@ impl NodeService {
                 let summary = item.summary;
                 let own = item.responses.get(&frontiers.own);
                 let is_acknowledged = own.is_some_and(|response| response.is_acknowledged);
-                let marks = may_be_missing.then(|| frontiers.marks(&item)).into_iter().flatten();
-                let missing = marks.filter(|(_, it)| it.mark == AlertProgress::Missing).map(|(member, _)| member);
-                let missing = Vec::from_iter(missing);
+                let missing = if may_be_missing { frontiers.lacking(&item) } else { Vec::new() };
+                let is_changed = own.is_some_and(|it| {
+                    let is_edited = it.version.as_ref() != Some(&item.version);
+                    it.is_outdated || (is_edited && it.instruction.as_ref().is_some_and(|tag| *tag != item.instruction))
+                });
                 let lists = [
-                    (received_at >= since, &mut duty.new),
+                    (is_active && received_at >= since, &mut duty.new),
                     (!missing.is_empty(), &mut duty.not_reached),
-                    (summary.owner != frontiers.own && !is_acknowledged, &mut duty.unanswered),
-                    (is_acknowledged && own.is_some_and(|it| it.is_outdated), &mut duty.changed_since_answer),
+                    (summary.owner != frontiers.own && !is_acknowledged && !is_feed, &mut duty.unanswered),
+                    (is_active && is_acknowledged && is_changed, &mut duty.changed_since_answer),
                 ];
                 for (belongs, list) in lists {
                     if belongs && list.len() < DUTY_ALERTS_MAX && summary.tlp <= clearance {
@@ -240,6 +245,8 @@ impl NodeService {
                             id: row.record,
                             code: row.record.code(),
                             owner: summary.owner,
+                            class: summary.class.unwrap_or(Class::Routine),
+                            status: summary.status,
                             severity: summary.severity,
                             tlp: summary.tlp,
                             title: item.title.clone(),
@@ -250,7 +257,7 @@ impl NodeService {
                     }
                 }
             }
-            duty.on_call = on_call(inner, &frontiers, &unreachable, clearance, at)?;
+            duty.tlp = duty.attention.items.iter().map(|item| item.tlp).fold(duty.tlp, Tlp::max);
             duty.tlp = duty.on_call.iter().filter_map(|call| call.tlp).fold(duty.tlp, Tlp::max);
             Ok(duty)
         })
@@ -259,46 +266,80 @@ impl NodeService {
 }
 
 impl MemberFrontiers {
+    /// Returns `false` if every member is known to have the alert of `row`.
+    pub(super) fn may_be_missing(&self, row: &ListRow) -> bool {
+        !self.are_complete || row.summary.is_sealed || row.latest > self.as_of
+    }
+
+    /// Returns the other members that can read a record with `audience`.
+    pub(super) fn other_readers<'a>(&'a self, audience: Option<&'a Audience>) -> impl Iterator<Item = MemberCode> + 'a {
+        let reads = move |member: &MemberCode| *member != self.own && audience.is_none_or(|it| it.contains(*member));
+        self.members.iter().map(|(member, _)| *member).filter(reads)
+    }
+
+    /// Returns whether a node of `member` has reported that it has `entry`.
+    pub(super) fn has_entry(&self, member: MemberCode, entry: &SourceEntry) -> bool {
+        let mut nodes = self.members.iter().filter(|(code, _)| *code == member).flat_map(|(_, nodes)| nodes);
+        nodes.any(|node| node.get(&entry.log).is_some_and(|height| *height > entry.seq.0))
+    }
+
+    /// Returns the members of an alert's audience that are not known to have its current version.
+    pub(super) fn lacking(&self, alert: &ListItem) -> Vec<MemberCode> {
+        let ListItem { audience, sources: entries, .. } = alert;
+        // A member without the key may store the entries, but cannot decrypt them.
+        let without_key =
+            self.origins.members_without_key(entries.iter().filter_map(|it| it.key), self.trust.charter());
+        let lacks = |(member, nodes): &&(MemberCode, Vec<BTreeMap<LogId, u64>>)| {
+            // A member always has its own entries, even if it has not reported so or has no nodes left.
+            let of_others = || entries.iter().filter(|entry| entry.member != *member);
+            let has_all = |node: &BTreeMap<LogId, u64>| {
+                of_others().all(|SourceEntry { log, seq, .. }| node.get(log).is_some_and(|height| *height > seq.0))
+            };
+            let has_answered =
+                alert.responses.get(member).is_some_and(|it| it.version.as_ref() == Some(&alert.version));
+            let has_entries = !entries.is_empty() && (of_others().next().is_none() || nodes.iter().any(has_all));
+            audience.as_ref().is_none_or(|audience| audience.contains(*member))
+                && (without_key.contains(member) || !(*member == self.own || has_entries || has_answered))
+        };
+        self.members.iter().filter(lacks).map(|(member, _)| *member).collect()
+    }
+
     /// Returns an alert's delivery state for each member of its audience.
     fn marks(&self, alert: &ListItem) -> BTreeMap<MemberCode, MemberProgress> {
-        let ListItem { audience, responses, sources: entries, .. } = alert;
-        let keys = entries.iter().filter_map(|entry| entry.key);
-        let without_key = self.origins.members_without_key(keys, self.trust.charter());
-        let mark = |(member, nodes): &(MemberCode, Vec<BTreeMap<LogId, u64>>)| {
-            let response = responses.get(member);
-            // A member always has its own entries, even if it has not reported so or has no nodes left.
-            let wrote_all = !entries.is_empty() && entries.iter().all(|entry| entry.member == *member);
-            let has_entries = |node: &BTreeMap<LogId, u64>| {
-                let of_others = entries.iter().filter(|entry| entry.member != *member);
-                !entries.is_empty()
-                    && of_others
-                        .into_iter()
-                        .all(|SourceEntry { log, seq, .. }| node.get(log).is_some_and(|height| *height > seq.0))
-            };
+        let ListItem { audience, responses, sources, .. } = alert;
+        let without_key =
+            self.origins.members_without_key(sources.iter().filter_map(|it| it.key), self.trust.charter());
+        let lacking = self.lacking(alert);
+        let mark = |member: MemberCode| {
+            let response = responses.get(&member);
             let mark = match response {
-                // The member may store the entries, but cannot decrypt them.
-                _ if without_key.contains(member) => AlertProgress::Missing,
+                _ if without_key.contains(&member) => AlertProgress::Missing,
                 Some(response) if response.is_acknowledged && !response.is_outdated => AlertProgress::Acknowledged,
                 // The member responded to a less severe version and has not received the update.
-                Some(response) if response.is_outdated && !nodes.iter().any(has_entries) => AlertProgress::Missing,
+                Some(response) if response.is_outdated && lacking.contains(&member) => AlertProgress::Missing,
                 Some(response) if response.is_seen || response.is_acknowledged => AlertProgress::Seen,
-                Some(_) => AlertProgress::Received,
-                None if *member == self.own || wrote_all || nodes.iter().any(has_entries) => AlertProgress::Received,
-                None => AlertProgress::Missing,
+                None if lacking.contains(&member) => AlertProgress::Missing,
+                _ => AlertProgress::Received,
             };
             let (assessment, at) =
                 (response.and_then(|response| response.assessment), response.map(|response| response.at));
-            (*member, MemberProgress { mark, assessment, at })
+            (member, MemberProgress { mark, assessment, at })
         };
-        self.members
-            .iter()
-            .filter(|(member, _)| audience.as_ref().is_none_or(|audience| audience.contains(*member)))
-            .map(mark)
-            .collect()
+        let members = self.members.iter().map(|(member, _)| *member);
+        members.filter(|member| audience.as_ref().is_none_or(|audience| audience.contains(*member))).map(mark).collect()
     }
 }
 
-/// Returns up to [`DUTY_VIEWS_MAX`] active alerts within `clearance`, ordered by severity and then by recency.
+/// Returns the rows of our ended alerts that are still active at an unreachable member.
+fn undelivered_endings(inner: &Inner, attention: &Attention) -> Vec<ListRow> {
+    let endings = attention.items.iter().filter(|it| it.kind == AttentionKind::Undelivered && it.status.is_terminal());
+    let mut alerts = Vec::from_iter(endings.map(|item| item.alert));
+    alerts.dedup();
+    let listing = inner.shared.listing.read();
+    alerts.into_iter().filter_map(|alert| listing.get(alert).copied()).collect()
+}
+
+/// Returns up to [`DUTY_VIEWS_MAX`] active alerts within `clearance`, ordered by class, severity and recency.
 fn active_alerts(inner: &Inner, clearance: Tlp) -> Vec<ListRow> {
     let listing = inner.shared.listing.read();
     let is_active = |row: &&ListRow| {
@@ -308,24 +349,24 @@ fn active_alerts(inner: &Inner, clearance: Tlp) -> Vec<ListRow> {
             && !summary.is_exercise
             && summary.tlp <= clearance
     };
-    let mut by_severity = vec![Vec::new(); Severity::ALL.len()];
+    let mut by_urgency: [Vec<&ListRow>; lists::URGENCY_RANKS] = Default::default();
     for row in listing.newest_first(None).filter(is_active) {
-        let rows = &mut by_severity[row.summary.severity as usize];
+        let rows = &mut by_urgency[lists::urgency(&row.summary)];
         rows.extend((rows.len() < DUTY_VIEWS_MAX).then_some(row));
     }
-    by_severity.into_iter().rev().flatten().take(DUTY_VIEWS_MAX).copied().collect()
+    by_urgency.into_iter().rev().flatten().take(DUTY_VIEWS_MAX).copied().collect()
 }
 
 /// Returns, for every other member, the contact to call and the person who is on shift.
-fn on_call(
+pub(super) fn on_call(
     inner: &Inner,
-    frontiers: &MemberFrontiers,
-    unreachable: &[MemberCode],
+    Situation { frontiers, unreachable, .. }: &Situation,
     clearance: Tlp,
+    may_be_sealed: bool,
     at: WallMs,
 ) -> anyhow::Result<Vec<OnCall>> {
     let mut contacts: Vec<ContactView> = super::roster::views(inner, clearance, None)?;
-    contacts.retain(|contact| contact.valid_at(at));
+    contacts.retain(|contact| contact.valid_at(at) && (may_be_sealed || contact.audience.is_none()));
     let call = |member: MemberCode| {
         let of_member = contacts.iter().filter(|contact| contact.owner == member && !contact.phones.is_empty());
         let best = of_member.min_by_key(|contact| (contact.on_call_at(at).is_empty(), rank(contact.role)));
@@ -348,8 +389,7 @@ fn on_call(
             unreachable: unreachable.contains(&member),
         }
     };
-    let others = frontiers.members.iter().map(|(member, _)| *member).filter(|member| *member != frontiers.own);
-    Ok(others.map(call).collect())
+    Ok(frontiers.other_readers(None).map(call).collect())
 }
 
 /// Returns a contact's telephone numbers in the order in which to try them.

@@ -11,8 +11,8 @@ use vatra_api::{HistoryQuery, ListQuery, Page, ViewJson};
 use vatra_api_types::limits::PAGE_ITEMS_MAX;
 use vatra_api_types::{ConflictWriters, ConflictingValue, HistoryItem, HistoryOp};
 use vatra_model::schema::enums::Tlp;
-use vatra_model::view::{Scalar, View};
-use vatra_model::{Change, Position, RecordId, RecordKind, SectionId};
+use vatra_model::view::{Scalar, Summary, View};
+use vatra_model::{Change, Class, Position, RecordId, RecordKind, SectionId};
 use vatra_projection::listing::{ListRow, Listing};
 use vatra_projection::pending::ChangeLocation;
 use vatra_projection::views::{ListItem, RecordWithParts, Views, event_type};
@@ -161,9 +161,48 @@ fn search(
     Ok(page)
 }
 
-/// Calls `visit` for each row whose summary matches the query, newest first, until `visit` returns `false`. If the
-/// query does not need a total, the scan starts at the cursor.
+/// Upper bound of [`urgency`].
+pub(super) const URGENCY_RANKS: usize = 32;
+/// Number of low bits that the creation position has in the sort key of a list that is ordered by urgency.
+const POSITION_BITS: u32 = 52;
+
+/// Calls `visit` for each row whose summary matches the query, in the order of the list, until `visit` returns `false`.
+///
+/// If the list is ordered by urgency, `created` is replaced by the row's sort key, which then serves as the cursor.
 fn for_each_match(rows: &Rows<'_>, kind: RecordKind, query: &ListQuery, mut visit: impl FnMut(&ListRow) -> bool) {
+    if !query.is_by_urgency {
+        return for_each_by_recency(rows, kind, query, visit);
+    }
+    // Rows are found newest first, so appending them by rank sorts them.
+    let mut by_rank: [Vec<Position>; URGENCY_RANKS] = Default::default();
+    for_each_by_recency(rows, kind, &ListQuery { before: None, ..query.clone() }, |row| {
+        by_rank[urgency(&row.summary)].push(row.created);
+        true
+    });
+    for (rank, all) in by_rank.iter().enumerate().rev() {
+        let key = |created: Position| Position((rank as u64) << POSITION_BITS | created.0);
+        let is_skipped =
+            |created: &Position| !query.wants_total && query.before.is_some_and(|before| key(*created) >= before);
+        for chunk in all[all.partition_point(is_skipped)..].chunks(ROWS_PER_LOCK) {
+            let listing = rows.listing.read();
+            let proceed = |mut row: ListRow| {
+                row.created = key(row.created);
+                visit(&row)
+            };
+            if !listing.created_at_each(chunk).copied().all(proceed) {
+                return;
+            }
+        }
+    }
+}
+
+/// Returns a rank that is higher for a more urgent class, and within a class for a higher severity.
+pub(super) fn urgency(summary: &Summary) -> usize {
+    (Class::Bulk as usize - summary.class.unwrap_or(Class::Bulk) as usize) * 8 + summary.severity as usize
+}
+
+/// Visits the matching rows newest first. If the query does not need a total, the scan starts at the cursor.
+fn for_each_by_recency(rows: &Rows<'_>, kind: RecordKind, query: &ListQuery, mut visit: impl FnMut(&ListRow) -> bool) {
     let mut before = query.before.filter(|_| !query.wants_total);
     let mut proceed = |row: &ListRow| {
         let is_match = row.summary.record_kind == kind
@@ -176,7 +215,7 @@ fn for_each_match(rows: &Rows<'_>, kind: RecordKind, query: &ListQuery, mut visi
         let start = only.partition_point(|created| before.is_some_and(|before| *created >= before));
         only[start..].chunks(ROWS_PER_LOCK).all(|chunk| {
             let listing = rows.listing.read();
-            let rows = chunk.iter().filter_map(|created| listing.created_at(*created));
+            let rows = listing.created_at_each(chunk);
             rows.filter(|row| row.withheld_by.is_none()).all(&mut proceed)
         });
         return;

@@ -155,7 +155,8 @@ impl NodeService {
     }
 }
 
-fn create_op(member: MemberCode, alert: NewAlert) -> Result<LocalOp, ServiceError> {
+fn create_op(member: MemberCode, mut alert: NewAlert) -> Result<LocalOp, ServiceError> {
+    alert.draft.bind_translations();
     let (class, is_partial) = (alert.draft.class(), alert.draft.source_partial);
     let AlertCreates { alert: create, parts } = alert.draft.into_creates(member, nonce(alert.nonce)?)?;
     let create = Box::new(create);

@@ -13,17 +13,21 @@ use super::audiences::{call_options, check_clearance};
 use super::{Inner, NodeService, lists, nonce};
 use crate::core::local::LocalOp;
 use crate::health::RosterContact;
+use crate::runtime::clock::wall;
 
 /// Maximum number of contacts examined per member, newest first. This exceeds the size of any realistic roster.
 const CONTACTS_MAX: usize = 2_000;
 
 /// Returns the dates of this member's active contacts within `clearance`.
 pub(super) fn contacts(inner: &Inner, clearance: Tlp) -> anyhow::Result<Vec<RosterContact>> {
-    let own = views(inner, clearance, Some(inner.member))?.into_iter().map(|contact| RosterContact {
+    let own = views(inner, clearance, Some(inner.member))?;
+    let has_gap = ContactView::first_gap(own.iter(), wall()).is_some();
+    let own = own.into_iter().map(|contact| RosterContact {
         record: contact.id,
         valid_until: contact.valid_until,
         key_expires: contact.keys.iter().filter_map(|key| key.expires).min(),
         verified_at: contact.last_verified.unwrap_or(contact.issued_at),
+        has_gap: has_gap && !contact.shifts.is_empty(),
         name: contact.name,
     });
     Ok(own.collect())

@@ -47,10 +47,15 @@ pub(super) fn find(inner: &Inner, query: &mut ListQuery) -> anyhow::Result<Optio
     }
     texts.iter().for_each(|text| wanted.and_text(text));
     query.indicator.iter().for_each(|value| wanted.and_indicator(Value::parse(value)));
-    let IndexSnapshot { searchers, mut is_behind } = snapshot(inner, query.before.is_none())?;
+    evaluate(inner, &wanted, query.before.is_none()).map(Some)
+}
+
+/// Returns the alerts that match `wanted`. If `may_wait` is set, waits briefly for the index to catch up.
+pub(super) fn evaluate(inner: &Inner, wanted: &Query, may_wait: bool) -> anyhow::Result<Found> {
+    let IndexSnapshot { searchers, mut is_behind } = snapshot(inner, may_wait)?;
     let mut created = Vec::new();
     for searcher in searchers {
-        match searcher.find(&wanted) {
+        match searcher.find(wanted) {
             Ok(keys) => created.extend(keys.into_iter().map(Position)),
             Err(error) => {
                 inner.shared.search.report_failure(error);
@@ -59,7 +64,7 @@ pub(super) fn find(inner: &Inner, query: &mut ListQuery) -> anyhow::Result<Optio
         }
     }
     created.sort_unstable_by_key(|position| Reverse(*position));
-    Ok(Some(Found { created, is_index_behind: is_behind }))
+    Ok(Found { created, is_index_behind: is_behind })
 }
 
 /// Looks up indicator values. The inner error reports a request with too many matches.

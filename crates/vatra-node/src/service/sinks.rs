@@ -177,8 +177,17 @@ impl NodeService {
             tracing::warn!("receiver responded with 410 Gone; pausing sink");
             self.pause_automatically(&name, generation, "the receiver responded with 410 Gone");
         };
+        let mail = async {
+            match (self.guarded_sink(&name, generation, config), filter_of(&inspection.settings)) {
+                (Ok(sink), Ok(filter)) if config.kind == vatra_sinks::SinkKind::Email => {
+                    self.mail_attention(sink, filter, config.tlp).await
+                }
+                _ => std::future::pending().await,
+            }
+        };
         tokio::select! {
             biased;
+            never = mail => match never {},
             () = self.checkpoint_progress(&name, generation, progress.subscribe()) => {}
             () = deliver => {}
         }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use vatra_model::change::{Change, Edit, Op, SectionId, Value};
 use vatra_model::draft::{AlertDraft, DraftError};
-use vatra_model::schema::alert_elements::{Keyed, write_element};
+use vatra_model::schema::alert_elements::{Keyed, Translation, write_element};
 use vatra_model::view::{AlertView, View};
 use vatra_projection::views::Views;
 use vatra_store::Snapshot;
@@ -76,9 +76,10 @@ impl CoWriterText {
         for (field, text) in [("body", &mut draft.body), ("instruction", &mut draft.instruction)] {
             *text = text.take().filter(|text| self.keeps(field, String::new(), Value::Text(text.clone())));
         }
-        draft
-            .translations
-            .retain(|lang, text| self.keeps("translations", lang.clone(), Value::Text(write_element(text))));
+        draft.translations.retain(|lang, text| {
+            let stored = Translation { outdated: false, ..text.clone() };
+            self.keeps("translations", lang.clone(), Value::Text(write_element(&stored)))
+        });
         self.retain_keys("countries", &mut draft.countries);
         self.retain_keys("classification", &mut draft.classification);
         self.retain_keys("vulnerabilities", &mut draft.vulnerabilities);

@@ -24,7 +24,19 @@ fn query(text: Option<&str>, limit: usize) -> ListQuery {
     let filter = Filter::parse(text.map(|text| ("text", text))).expect("filter is valid");
     let (is_grouped, bytes_max, wants_total) = (false, usize::MAX, true);
     let (clearance, id, since, before) = (Tlp::Green, None, None, None);
-    ListQuery { filter, id, indicator: None, clearance, since, before, limit, is_grouped, bytes_max, wants_total }
+    ListQuery {
+        filter,
+        id,
+        indicator: None,
+        clearance,
+        since,
+        before,
+        limit,
+        is_grouped,
+        is_by_urgency: false,
+        bytes_max,
+        wants_total,
+    }
 }
 
 /// Reads all pages and returns the size of each page and the total that each reported.
@@ -67,6 +79,7 @@ fn index_matches_are_paged_like_other_lists() {
     let rows = Rows { listing: &listing, only: Some(&only) };
     let read = |query: &ListQuery| page(&rows, &fixture.projector.views, RecordKind::Alert, query).expect("readable");
     assert_eq!(read_all_pages(query(None, 2), read), (vec![2, 2, 1], vec![5; 3]));
+    assert_eq!(read_all_pages(ListQuery { is_by_urgency: true, ..query(None, 2) }, read), (vec![2, 2, 1], vec![5; 3]));
     assert_eq!(read_all_pages(ListQuery { wants_total: false, ..query(None, 2) }, read).0, [2, 2, 1]);
 }
 

@@ -1,0 +1,285 @@
+//! The rules that derive attention items from the view of one alert. They read no clock and no store.
+//!
+//! The key of an item is `topic=value`. Clearing an item stores that value under the topic in the member's response, so the
+//! item returns only when its value changes.
+
+use std::time::Duration;
+
+use sha2::{Digest as _, Sha256};
+use similar::{ChangeTag, TextDiff};
+use vatra_api_types::{AttentionItem, AttentionKind, DiffSpan};
+use vatra_model::schema::enums::{AlertKind, AlertStatus, Assistance, Severity};
+use vatra_model::view::{AlertView, ResponseView};
+use vatra_model::{Class, MemberCode, WallMs};
+
+use crate::config::AttentionConfig;
+
+/// Maximum number of one member's open questions that are listed per alert. Earlier ones appear as these are cleared.
+const QUESTIONS_MAX: usize = 5;
+/// Maximum length of an item's text, in characters.
+const TEXT_CHARS_MAX: usize = 2_000;
+/// Number of characters that a diff keeps at each end of a long unchanged run.
+const CONTEXT_CHARS: usize = 120;
+/// Time after which a diff is approximated.
+const DIFF_TIMEOUT: Duration = Duration::from_millis(50);
+
+/// One alert, as seen from the desk of the member `own`.
+pub(super) struct Rules<'a> {
+    pub(super) alert: &'a AlertView,
+    pub(super) own: MemberCode,
+    /// The local time at which this node stored the alert.
+    pub(super) received_at: WallMs,
+}
+
+/// Returns whether another member's alert is listed until it is acknowledged or cleared.
+pub(super) fn is_announced(class: Class, kind: AlertKind) -> bool {
+    class.is_urgent() || (kind == AlertKind::Request && class != Class::Bulk)
+}
+
+impl Rules<'_> {
+    /// Returns the items about another member's changes to the alert.
+    ///
+    /// `earlier_instruction` finds the text that had a given tag.
+    pub(super) fn changes(&self, earlier_instruction: impl FnOnce(&str) -> Option<String>) -> Vec<AttentionItem> {
+        let (alert, tag) = (self.alert, self.alert.instruction_tag());
+        if alert.owner == self.own {
+            return Vec::new();
+        }
+        let Some((severity, instruction)) = self.last_seen() else {
+            let key = format!("new={}.{}.{tag}", alert.severity, alert.status);
+            let item = AttentionItem { at: self.received_at, ..self.item(AttentionKind::New, key, None) };
+            return Vec::from_iter(is_announced(alert.class, alert.kind).then_some(item));
+        };
+        let own = self.response();
+        let acknowledged = own.filter(|it| it.acknowledged.is_some()).and_then(|it| it.answered.as_ref());
+        if acknowledged.is_some_and(|it| it.version == alert.version_tag()) && alert.end_reason.is_none() {
+            return Vec::new();
+        }
+        if alert.status.is_terminal() {
+            let status = alert.status.as_str();
+            let is_known = self.cleared("ended") == Some(status) || self.cleared_as_new(1) == Some(status);
+            let item = self.item(AttentionKind::Ended, format!("ended={status}"), None);
+            return Vec::from_iter((!is_known).then(|| AttentionItem { text: self.reason_for_ending(), ..item }));
+        }
+        let mut items = Vec::new();
+        if alert.severity > severity {
+            let item = self.item(AttentionKind::SeverityRaised, format!("severity={}", alert.severity), None);
+            items.push(AttentionItem { previous_severity: Some(severity), ..item });
+        }
+        if instruction != tag {
+            let earlier = earlier_instruction(instruction).unwrap_or_default();
+            items.push(AttentionItem {
+                text: alert.instruction.as_deref().map(truncated),
+                diff: word_diff(&earlier, alert.instruction.as_deref().unwrap_or_default()),
+                ..self.item(AttentionKind::InstructionChanged, format!("instruction={tag}"), None)
+            });
+        }
+        items
+    }
+
+    /// Returns the questions and assistance requests that other members address to us.
+    pub(super) fn requests(&self) -> Vec<AttentionItem> {
+        let mut items = Vec::new();
+        for (&member, response) in self.alert.responses.iter().filter(|(member, _)| **member != self.own) {
+            // A request on one's own alert goes to all its readers.
+            let is_for_us = self.alert.writers.contains(&self.own) || member == self.alert.owner;
+            if is_for_us && response.assistance == Some(Assistance::Requested) {
+                let text = response.assistance_text.as_deref();
+                let key =
+                    format!("assistance:{member}={}", hex::encode(&Sha256::digest(text.unwrap_or_default())[..8]));
+                let item = self.open_item(AttentionKind::Assistance, key, member);
+                items.extend(item.map(|item| AttentionItem {
+                    at: response.modified_at,
+                    text: text.map(truncated),
+                    ..item
+                }));
+            }
+            let mut questions = Vec::from_iter(response.comments.iter().filter(|comment| comment.to == Some(self.own)));
+            questions.sort_by_key(|comment| std::cmp::Reverse((comment.number, comment.at)));
+            let open = questions.into_iter().filter_map(|comment| {
+                let item =
+                    self.open_item(AttentionKind::Question, format!("question:{member}:{}=", comment.id), member)?;
+                Some(AttentionItem { at: comment.at, text: Some(truncated(&comment.text)), ..item })
+            });
+            items.extend(open.take(QUESTIONS_MAX));
+        }
+        items
+    }
+
+    /// Returns an item for each of `readers` that has not acknowledged our alert. It applies from its time `at`.
+    pub(super) fn deadlines(&self, readers: &[MemberCode], config: AttentionConfig) -> Vec<AttentionItem> {
+        let alert = self.alert;
+        let is_awaited = alert.owner == self.own && alert.status == AlertStatus::Active;
+        let Some(deadline_ms) = config.deadline_ms(alert.class).filter(|_| is_awaited) else { return Vec::new() };
+        let item = |&member: &MemberCode| {
+            let since = match alert.responses.get(&member).filter(|it| it.acknowledged.is_some()) {
+                Some(response) if response.outdated => alert.modified_at.to_ms(),
+                Some(_) => return None,
+                None => alert.issued_at,
+            };
+            let item =
+                self.open_item(AttentionKind::Overdue, format!("overdue:{member}={}", alert.severity), member)?;
+            Some(AttentionItem { at: since.plus(deadline_ms), ..item })
+        };
+        readers.iter().filter_map(item).collect()
+    }
+
+    /// Returns those of `readers` that must be called if they are unreachable and lack this version, and the item for them.
+    pub(super) fn calls(&self, readers: impl Iterator<Item = MemberCode>) -> Option<Calls> {
+        let (alert, version) = (self.alert, self.alert.version_tag());
+        let must_know = |member: &MemberCode| {
+            let has_acknowledged = alert.responses.get(member).is_some_and(|it| it.acknowledged.is_some());
+            let is_told = self.cleared(&format!("undelivered:{member}")) == Some(&version);
+            (alert.class.is_urgent() || has_acknowledged) && !is_told
+        };
+        let members = Vec::from_iter(readers.filter(must_know));
+        let is_ours = alert.writers.contains(&self.own) && !members.is_empty();
+        is_ours.then(|| Calls { members, template: self.item(AttentionKind::Undelivered, version, None) })
+    }
+
+    fn response(&self) -> Option<&ResponseView> {
+        self.alert.responses.get(&self.own)
+    }
+
+    fn cleared(&self, topic: &str) -> Option<&str> {
+        self.response()?.cleared.get(topic).map(String::as_str)
+    }
+
+    /// Returns the severity (0), status (1) or instruction tag (2) that the alert had when it was cleared as new.
+    fn cleared_as_new(&self, index: usize) -> Option<&str> {
+        self.cleared("new")?.split('.').nth(index)
+    }
+
+    /// Returns the severity and the instruction tag that this member has last acknowledged or cleared.
+    fn last_seen(&self) -> Option<(Severity, &str)> {
+        let response = self.response()?;
+        let (severity, instruction) = match (&response.acknowledged, &response.answered) {
+            (Some(_), Some(answered)) => (answered.severity, answered.instruction.as_str()),
+            (Some(_), None) => (self.alert.severity, ""),
+            (None, _) => (Severity::find(self.cleared_as_new(0)?)?, self.cleared_as_new(2)?),
+        };
+        let severity = self.cleared("severity").and_then(Severity::find).map_or(severity, |it| it.max(severity));
+        Some((severity, self.cleared("instruction").unwrap_or(instruction)))
+    }
+
+    /// Returns the last timeline entry if it was written together with the ending.
+    fn reason_for_ending(&self) -> Option<String> {
+        let entry = self.alert.timeline.last()?;
+        (entry.at.0.abs_diff(self.alert.modified_at.to_ms().0) < 60_000).then(|| truncated(&entry.text))
+    }
+
+    /// Returns an item about `member`, unless its key has been cleared.
+    fn open_item(&self, kind: AttentionKind, key: String, member: MemberCode) -> Option<AttentionItem> {
+        let is_cleared = key.split_once('=').is_some_and(|(topic, value)| self.cleared(topic) == Some(value));
+        (!is_cleared).then(|| self.item(kind, key, Some(member)))
+    }
+
+    fn item(&self, kind: AttentionKind, key: String, member: Option<MemberCode>) -> AttentionItem {
+        let alert = self.alert;
+        AttentionItem {
+            alert: alert.id,
+            key,
+            kind,
+            at: alert.modified_at.to_ms(),
+            code: alert.code.clone(),
+            owner: alert.owner,
+            class: alert.class,
+            severity: alert.severity,
+            status: alert.status,
+            tlp: alert.tlp,
+            sealed: alert.audience.is_some(),
+            title: alert.title.clone(),
+            member,
+            text: None,
+            previous_severity: None,
+            diff: Vec::new(),
+            phone: None,
+        }
+    }
+}
+
+/// The members to call about the current version of an alert.
+pub(super) struct Calls {
+    pub(super) members: Vec<MemberCode>,
+    /// An item whose key is the version tag.
+    template: AttentionItem,
+}
+
+impl Calls {
+    pub(super) fn item(&self, member: MemberCode) -> AttentionItem {
+        let key = format!("undelivered:{member}={}", self.template.key);
+        AttentionItem { key, member: Some(member), ..self.template.clone() }
+    }
+}
+
+fn truncated(text: &str) -> String {
+    text.char_indices().nth(TEXT_CHARS_MAX).map_or_else(|| text.to_owned(), |(end, _)| format!("{}…", &text[..end]))
+}
+
+fn word_diff(old: &str, new: &str) -> Vec<DiffSpan> {
+    let diff = TextDiff::configure().timeout(DIFF_TIMEOUT).diff_words(old, new);
+    let (mut spans, mut same, mut removed, mut added) = (Vec::new(), String::new(), String::new(), String::new());
+    let mut flush = |same: &mut String, removed: &mut String, added: &mut String| {
+        let runs = [DiffSpan::Removed, DiffSpan::Added, DiffSpan::Same].into_iter();
+        let texts = [std::mem::take(removed), std::mem::take(added), elided(std::mem::take(same))];
+        spans.extend(runs.zip(texts).filter(|(_, text)| !text.is_empty()).map(|(run, text)| run(text)));
+    };
+    for change in diff.iter_all_changes() {
+        if change.tag() == ChangeTag::Equal {
+            same.push_str(change.value());
+            continue;
+        }
+        // Join changes that only a space separates, so that a rewritten phrase reads as one replacement.
+        if same == " " && !(removed.is_empty() && added.is_empty()) {
+            removed.push(' ');
+            added.push(' ');
+            same.clear();
+        } else if !same.is_empty() {
+            flush(&mut same, &mut removed, &mut added);
+        }
+        if change.tag() == ChangeTag::Delete { &mut removed } else { &mut added }.push_str(change.value());
+    }
+    flush(&mut same, &mut removed, &mut added);
+    spans
+}
+
+fn elided(text: String) -> String {
+    match (text.char_indices().nth(CONTEXT_CHARS), text.char_indices().nth_back(CONTEXT_CHARS)) {
+        (Some((head, _)), Some((tail, _))) if head < tail => format!("{} … {}", &text[..head], &text[tail..]),
+        _ => text,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[test]
+    fn rewritten_phrase_is_one_replacement() {
+        let spans = word_diff("Keep the link open today.", "Keep the breaker closed today.");
+        let expected = [
+            DiffSpan::Same("Keep the ".into()),
+            DiffSpan::Removed("link open".into()),
+            DiffSpan::Added("breaker closed".into()),
+            DiffSpan::Same(" today.".into()),
+        ];
+        assert_eq!(spans, expected);
+    }
+
+    proptest! {
+        #[test]
+        fn diff_contains_both_versions(old in "[abї \n]{0,100}", new in "[abї \n]{0,100}") {
+            let (mut before, mut after) = (String::new(), String::new());
+            for span in word_diff(&old, &new) {
+                match span {
+                    DiffSpan::Same(text) => (before, after) = (before + &text, after + &text),
+                    DiffSpan::Removed(text) => before += &text,
+                    DiffSpan::Added(text) => after += &text,
+                }
+            }
+            prop_assert_eq!((before, after), (old, new));
+        }
+    }
+}
