@@ -1,5 +1,6 @@
 //! `vatra alert`: publishes, imports, reads and responds to alerts.
 
+mod attachments;
 mod claim;
 mod import;
 mod indicators;
@@ -9,6 +10,7 @@ mod reach;
 mod read;
 mod respond;
 mod search;
+mod thread;
 mod view;
 
 use clap::{Args, Subcommand};
@@ -40,6 +42,18 @@ pub(crate) enum AlertCommand {
     Readdress(publish::ReaddressArgs),
     /// Record this member's response to an alert.
     Respond(respond::RespondArgs),
+    /// Add a comment to an alert, optionally as a question to one member.
+    Comment(thread::CommentArgs),
+    /// Show the comment thread of an alert.
+    Comments(IdArgs),
+    /// List the alerts that an alert links to, and those that link to it.
+    Related(IdArgs),
+    /// Attach a file to an alert for which this member is a writer.
+    Attach(attachments::AttachArgs),
+    /// List the attachments of an alert, with the progress of their transfer.
+    Attachments(IdArgs),
+    /// Save an attachment to a file, after verifying its hash.
+    Download(attachments::DownloadArgs),
     /// Claim an alert, so that other operators at this site do not duplicate the work.
     Claim(claim::ClaimArgs),
     /// Release this site's claim on an alert.
@@ -50,6 +64,12 @@ pub(crate) enum AlertCommand {
     Resolve(CloseArgs),
     /// Show the delivery state of an alert for each member and node.
     Reach(reach::ReachArgs),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct IdArgs {
+    /// Alert ID, its first 8 or more digits, or the alert's reference code.
+    id: RecordPrefix,
 }
 
 #[derive(Debug, Args)]
@@ -72,6 +92,12 @@ pub(crate) fn run(command: AlertCommand, target: &Target, out: &mut Printer) -> 
         AlertCommand::Update(args) => publish::update(&args, target, out),
         AlertCommand::Readdress(args) => publish::readdress(&args, target, out),
         AlertCommand::Respond(args) => respond::run(&args, target, out),
+        AlertCommand::Comment(args) => thread::comment(args, target, out),
+        AlertCommand::Comments(args) => thread::comments(&args, target, out),
+        AlertCommand::Related(args) => thread::related(&args, target, out),
+        AlertCommand::Attach(args) => attachments::attach(&args, target, out),
+        AlertCommand::Attachments(args) => attachments::list(&args, target, out),
+        AlertCommand::Download(args) => attachments::download(&args, target, out),
         AlertCommand::Claim(args) => claim::claim(&args, target, out),
         AlertCommand::Release(args) => claim::release(&args, target, out),
         AlertCommand::Cancel(args) => cancel(args, target, out),

@@ -6,6 +6,9 @@ mod import;
 mod inspect;
 mod summary;
 
+pub(crate) use self::files::AtomicFile;
+pub(crate) use self::import::progress_bar;
+
 use std::io::{IsTerminal, stdout};
 use std::path::PathBuf;
 

@@ -2,21 +2,31 @@
 
 mod fields;
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 
+use anyhow::Context as _;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
-use vatra_api_types::routes::{CreateContact, ListContacts, ReadContact, ReadRoster, RemoveContact, UpdateContact};
-use vatra_api_types::{IdempotencyKey, IfMatch, ListParameters, PageLimit, PageResponse, Receipt, Stored};
+use vatra_api_types::limits::BODY_BYTES_MAX;
+use vatra_api_types::routes::{
+    CreateContact, ExtractContacts, ListContacts, ReadContact, ReadRoster, RemoveContact, UpdateContact,
+};
+use vatra_api_types::{
+    Filters, IdempotencyKey, IfMatch, ListParameters, PageLimit, PageResponse, Receipt, Stored, VcardBody,
+};
 use vatra_model::draft::{ContactDraft, ContactPatch};
 use vatra_model::schema::contact_elements::ContactKey;
+use vatra_model::schema::enums::Tlp;
 use vatra_model::view::ContactView;
 use vatra_model::{MemberCode, RecordPrefix};
 
 use self::fields::ContactFields;
+use super::alert::short_minutes;
 use super::api::join_pages;
 use super::audience::To;
 use super::exit::{Exit, usage};
+use super::fields::enum_parser;
 use super::input;
 use super::print::{self, Printer};
 use super::target::Target;
@@ -31,6 +41,8 @@ const LIST_ITEMS_MAX: usize = 100_000;
 pub(crate) enum ContactCommand {
     /// Add a contact to this member's roster.
     Add(AddArgs),
+    /// Add the contacts in a vCard file to this member's roster. Cards that were imported before are left unchanged.
+    Import(ImportArgs),
     /// List the contacts of all members or of one member.
     List(ListArgs),
     /// Show a contact.
@@ -56,7 +68,24 @@ pub(crate) struct AddArgs {
 }
 
 #[derive(Debug, Args)]
+pub(crate) struct ImportArgs {
+    /// File in vCard 2.1, 3.0 or 4.0 and in UTF-8, or `-` for standard input.
+    file: PathBuf,
+    /// TLP label of the contacts. A stricter label on a card is kept.
+    #[arg(long, default_value = "green", value_parser = enum_parser(Tlp::ALL, Tlp::as_str))]
+    tlp: Tlp,
+    #[command(flatten)]
+    to: To,
+    /// List the contacts without adding them.
+    #[arg(long)]
+    dry_run: bool,
+}
+
+#[derive(Debug, Args)]
 pub(crate) struct ListArgs {
+    /// List only contacts whose name, role, agency, team or note contains this text.
+    #[arg(long)]
+    text: Option<String>,
     /// List only this member's roster.
     #[arg(long, value_name = "MEMBER")]
     member: Option<MemberCode>,
@@ -92,6 +121,7 @@ pub(crate) struct UpdateArgs {
 pub(crate) fn run(command: ContactCommand, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     match command {
         ContactCommand::Add(args) => add(&args, target, out),
+        ContactCommand::Import(args) => import(&args, target, out),
         ContactCommand::List(args) => list(&args, target, out),
         ContactCommand::Show(args) => show(args.id, target, out),
         ContactCommand::Update(args) => update(&args, target, out),
@@ -117,10 +147,43 @@ fn add(args: &AddArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exi
     print_receipt(&receipt, &format!("{verb} {}", receipt.id), out)
 }
 
+fn import(args: &ImportArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
+    let text = String::from_utf8(input::read_bounded(&args.file, BODY_BYTES_MAX as u64)?);
+    let text = text
+        .map_err(|_| usage(format!("{} is not in UTF-8; convert it, for example with iconv", args.file.display())))?;
+    let api = target.connect()?;
+    let found = api.call(ExtractContacts { body: VcardBody { text } })?;
+    found.warnings.iter().for_each(|warning| print::warning(&print::sanitize(warning)));
+    // Validate every card before adding any.
+    let prepare = |draft: ContactDraft| {
+        let (name, tlp) = (print::sanitize(&draft.name), draft.tlp.max(Some(args.tlp)));
+        let mut fields = json!(ContactDraft { tlp, ..draft }).as_object().cloned().unwrap_or_default();
+        args.to.add_to(&mut fields);
+        input::parse_draft(fields, ContactDraft::from_json).with_context(|| format!("cannot import {name}"))
+    };
+    let mut results = Vec::new();
+    for body in found.contacts.into_iter().map(prepare).collect::<anyhow::Result<Vec<_>>>()? {
+        let (name, phones) = (body.name.clone(), Vec::from_iter(body.phones.iter().map(|phone| phone.number.clone())));
+        let receipt = (!args.dry_run).then(|| api.call(CreateContact { key: None, body })).transpose()?;
+        let result = receipt.as_ref().map_or("not added", |receipt| if receipt.created { "added" } else { "exists" });
+        results
+            .push(json!({"result": result, "name": name, "phones": phones, "id": receipt.map(|receipt| receipt.id)}));
+    }
+    if out.is_json() {
+        out.json(&json!({"items": results, "warnings": found.warnings}))?;
+    } else {
+        let columns = ["result", "name", "phones"];
+        out.table(&columns, results.iter().map(|it| columns.map(|name| print::flat(&it[name])).to_vec()).collect())?;
+    }
+    Ok(if found.warnings.is_empty() { Exit::Success } else { Exit::Partial })
+}
+
 fn list(args: &ListArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let api = target.connect()?;
     let page = join_pages(None, LIST_ITEMS_MAX, |cursor, _| {
-        let query = ListParameters { limit: Some(PageLimit(PAGE_ITEMS_MAX)), cursor, ..ListParameters::default() };
+        let filters = Filters(Vec::from_iter(args.text.clone().map(|text| ("text".to_owned(), text))));
+        let query =
+            ListParameters { limit: Some(PageLimit(PAGE_ITEMS_MAX)), cursor, filters, ..ListParameters::default() };
         match args.member {
             Some(member) => api.call(ReadRoster { member, query }).map(|roster| roster.page),
             None => api.call(ListContacts { query }),
@@ -131,6 +194,12 @@ fn list(args: &ListArgs, target: &Target, out: &mut Printer) -> anyhow::Result<E
         return Ok(Exit::Success);
     }
     out.table(&["id", "owner", "status", "name", "role", "phones", "emails"], page.items.iter().map(row).collect())?;
+    // A search omits contacts whose shifts may close a gap.
+    for member in BTreeSet::from_iter(page.items.iter().filter(|_| args.text.is_none()).map(|contact| contact.owner)) {
+        let roster = page.items.iter().map(|contact| &contact.view).filter(|contact| contact.owner == member);
+        let Some(gap) = ContactView::first_gap(roster, input::now()) else { continue };
+        out.line(&format!("{member}: no shift covers {} to {} UTC", short_minutes(gap.start), short_minutes(gap.end)))?;
+    }
     print::note(&format!("{} contacts", page.items.len()));
     Ok(Exit::Success)
 }

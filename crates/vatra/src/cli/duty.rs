@@ -4,10 +4,10 @@ use std::fmt::Write as _;
 
 use clap::{Args, Subcommand};
 use vatra_api_types::limits::DUTY_ALERTS_MAX;
-use vatra_api_types::routes::ReadDuty;
-use vatra_api_types::{DutyAlert, DutyReport, OnCall};
+use vatra_api_types::routes::{ClearAttention, ReadAttention, ReadDuty};
+use vatra_api_types::{Attention, AttentionItem, ClearBody, DutyAlert, DutyReport, OnCall};
 use vatra_formats::export::tlp_label;
-use vatra_model::WallMs;
+use vatra_model::{Class, RecordPrefix, WallMs};
 
 use super::alert::short_minutes;
 use super::exit::Exit;
@@ -19,6 +19,10 @@ use super::tlp::{self, labelled};
 
 /// Maximum number of rows per table. Further alerts are only counted.
 const LINES_MAX: usize = 12;
+/// Maximum number of alerts per section of the handover, so that it stays short enough to read.
+const HANDOVER_LINES_MAX: usize = 25;
+/// Maximum length of the detail of an attention item, in characters.
+const DETAIL_CHARS: usize = 400;
 /// Width of the title column in characters.
 const TITLE_CHARS: usize = 46;
 /// Width of the title column in the table that also lists undelivered members.
@@ -40,28 +44,53 @@ pub(crate) struct DutyArgs {
 pub(crate) enum DutyCommand {
     /// Print the summary as Markdown for a shift handover.
     Handover,
+    /// Clear the attention items of an alert, for everyone at this member.
+    Clear {
+        /// Alert ID, its first 8 or more digits, or the alert's reference code.
+        id: RecordPrefix,
+        /// Clear only the item with this key, as listed by `vatra duty --json`.
+        #[arg(long = "key", value_name = "KEY")]
+        keys: Vec<String>,
+    },
 }
 
 /// One list of alerts in the summary.
 struct Section<'a> {
     heading: &'static str,
-    alerts: &'a [DutyAlert],
+    /// The alerts, without imported ones.
+    alerts: Vec<&'a DutyAlert>,
+    /// The number of alerts, and of the imported ones that are only counted.
+    count: Option<String>,
     /// Whether the table has a column for the members that lack each alert.
     shows_missing: bool,
 }
 
+fn section<'a>(heading: &'static str, all: &'a [DutyAlert]) -> Section<'a> {
+    let (imported, alerts): (Vec<_>, Vec<_>) = all.iter().partition(|alert| alert.class == Class::Bulk);
+    // A list at the API's limit may be truncated.
+    let more = if all.len() < DUTY_ALERTS_MAX { "" } else { " or more" };
+    let count = match (alerts.len(), imported.len()) {
+        (0, 0) => None,
+        (alerts, 0) => Some(format!("{alerts}{more}")),
+        (alerts, imported) => Some(format!("{alerts}, and {imported}{more} from feeds")),
+    };
+    Section { heading, alerts, count, shows_missing: false }
+}
+
 fn sections(duty: &DutyReport) -> [Section<'_>; 4] {
-    let section = |heading, alerts| Section { heading, alerts, shows_missing: false };
     let not_reached = section("Not delivered to all members (notify by telephone)", &duty.not_reached);
     [
         section("Awaiting our response", &duty.unanswered),
-        section("Severity raised since acknowledgement", &duty.changed_since_answer),
+        section("Changed since acknowledgement", &duty.changed_since_answer),
         Section { shows_missing: true, ..not_reached },
         section("New", &duty.new),
     ]
 }
 
 pub(crate) fn run(args: &DutyArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
+    if let Some(DutyCommand::Clear { id, keys }) = &args.command {
+        return clear(*id, keys, target, out);
+    }
     let duty = target.connect()?.call(ReadDuty { since: args.since })?;
     if out.is_json() {
         out.json(&duty)?;
@@ -73,24 +102,66 @@ pub(crate) fn run(args: &DutyArgs, target: &Target, out: &mut Printer) -> anyhow
     Ok(Exit::Success)
 }
 
-/// Formats the length of a list. A list at the API's limit may be truncated.
-fn count(alerts: &[DutyAlert]) -> String {
-    if alerts.len() < DUTY_ALERTS_MAX { alerts.len().to_string() } else { format!("{DUTY_ALERTS_MAX} or more") }
+/// Clears the items and prints them, because one may have appeared since the operator read the list.
+fn clear(id: RecordPrefix, keys: &[String], target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
+    let api = target.connect()?;
+    let (id, mut attention) = (api.alert_id(id)?, api.call(ReadAttention {})?);
+    attention.items.retain(|item| item.alert == id && (keys.is_empty() || keys.contains(&item.key)));
+    anyhow::ensure!(!attention.items.is_empty(), "alert {id} has no such open item; run `vatra duty` to list them");
+    let keys = attention.items.iter().map(|item| item.key.clone()).collect();
+    api.call(ClearAttention { id, body: ClearBody { keys } })?;
+    if out.is_json() {
+        out.json(&attention)?;
+    } else {
+        out.line(&print::bold("Cleared"))?;
+        attention.items.iter().try_for_each(|item| show_item(item, out))?;
+    }
+    Ok(Exit::Success)
+}
+
+fn attention_heading(Attention { items, truncated }: &Attention) -> String {
+    match items.len() {
+        0 if !truncated => "Needs attention: none".to_owned(),
+        count => format!("Needs attention: {count}{}", if *truncated { " or more" } else { "" }),
+    }
+}
+
+/// Returns the detail of an item on one line.
+fn detail_line(item: &AttentionItem) -> String {
+    truncate(&print::sanitize(&Vec::from_iter(item.detail().split_whitespace()).join(" ")), DETAIL_CHARS)
+}
+
+fn show_item(item: &AttentionItem, out: &mut Printer) -> std::io::Result<()> {
+    let title = truncate(&print::sanitize(&labelled(item.tlp, &item.title)), TITLE_CHARS);
+    out.line(&format!(
+        "{}  {}  {}: {title}",
+        short_minutes(item.at),
+        item.code,
+        print::severity(item.severity, &item.headline())
+    ))?;
+    let detail = detail_line(item);
+    if detail.is_empty() { Ok(()) } else { out.line(&format!("{:24}{detail}", "")) }
 }
 
 fn show(duty: &DutyReport, out: &mut Printer) -> anyhow::Result<()> {
     out.line(&tlp::heading(duty.tlp))?;
     out.line(&format!("since {}", format_time(duty.since)))?;
-    for Section { heading, alerts, shows_missing } in sections(duty) {
+    out.line(&format!("\n{}", print::bold(&attention_heading(&duty.attention))))?;
+    duty.attention.items.iter().take(HANDOVER_LINES_MAX).try_for_each(|item| show_item(item, out))?;
+    if let more @ 1.. = duty.attention.items.len().saturating_sub(HANDOVER_LINES_MAX) {
+        out.line(&format!("and {more} more; use --json to list all"))?;
+    }
+    for Section { heading, alerts, count, shows_missing } in sections(duty) {
+        let Some(count) = count else { continue };
+        out.line("")?;
+        out.line(&print::bold(&format!("{heading}: {count}")))?;
         if alerts.is_empty() {
             continue;
         }
-        out.line("")?;
-        out.line(&print::bold(&format!("{heading}: {}", count(alerts))))?;
         let title_chars = if shows_missing { TITLE_CHARS_NARROW } else { TITLE_CHARS };
-        let row = |alert: &DutyAlert| {
+        let row = |alert: &&DutyAlert| {
             let mut row = vec![
-                alert.severity.to_string(),
+                state(alert).to_owned(),
                 alert.owner.to_string(),
                 short_minutes(alert.received_at),
                 alert.code.clone(),
@@ -108,7 +179,7 @@ fn show(duty: &DutyReport, out: &mut Printer) -> anyhow::Result<()> {
             out.line(&format!("and {} more; use --json to list all", alerts.len() - LINES_MAX))?;
         }
     }
-    if sections(duty).iter().all(|section| section.alerts.is_empty()) {
+    if sections(duty).iter().all(|section| section.count.is_none()) {
         out.line("no new alerts, none awaiting a response, and all active alerts delivered")?;
     }
     out.line("")?;
@@ -125,6 +196,11 @@ fn show(duty: &DutyReport, out: &mut Printer) -> anyhow::Result<()> {
     };
     out.table(&["member", "phone", "local time", "contact", "as of", ""], duty.on_call.iter().map(row).collect())?;
     Ok(())
+}
+
+/// Returns the severity of an active alert, and the status of any other.
+fn state(alert: &DutyAlert) -> &str {
+    if alert.status.is_terminal() { alert.status.as_str() } else { alert.severity.as_str() }
 }
 
 fn phone_number(call: &OnCall) -> &str {
@@ -144,17 +220,34 @@ fn labelled_contact(call: &OnCall, name: &str) -> String {
 fn handover(duty: &DutyReport) -> String {
     let (label, at, since) = (tlp_label(duty.tlp), format_time(duty.at), format_time(duty.since));
     let mut page = format!("# {label} Shift handover, {at} UTC\n\nSince {since} UTC.\n");
-    for Section { heading, alerts, .. } in sections(duty) {
-        let _ =
-            write!(page, "\n## {heading}: {}\n\n", if alerts.is_empty() { "none".to_owned() } else { count(alerts) });
-        for DutyAlert { code, severity, owner, tlp, title, missing, claim, .. } in alerts {
-            let _ = write!(page, "- {code} {severity} of {owner}: {}", labelled(*tlp, &escape_markdown(title)));
+    let omitted =
+        |total: usize| (total > HANDOVER_LINES_MAX).then(|| format!("- and {} more\n", total - HANDOVER_LINES_MAX));
+    let _ = write!(page, "\n## {}\n\n", attention_heading(&duty.attention));
+    for item in duty.attention.items.iter().take(HANDOVER_LINES_MAX) {
+        let _ = writeln!(
+            page,
+            "- {} {}: {}",
+            item.code,
+            item.headline(),
+            labelled(item.tlp, &escape_markdown(&item.title))
+        );
+        page.extend(
+            Some(detail_line(item)).filter(|it| !it.is_empty()).map(|it| format!("  > {}\n", escape_markdown(&it))),
+        );
+    }
+    page.extend(omitted(duty.attention.items.len()));
+    for Section { heading, alerts, count, .. } in sections(duty) {
+        let _ = write!(page, "\n## {heading}: {}\n\n", count.as_deref().unwrap_or("none"));
+        for alert @ DutyAlert { code, owner, tlp, title, missing, claim, .. } in alerts.iter().take(HANDOVER_LINES_MAX)
+        {
+            let _ = write!(page, "- {code} {} of {owner}: {}", state(alert), labelled(*tlp, &escape_markdown(title)));
             if !missing.is_empty() {
                 let _ = write!(page, "; not delivered to {}", print::flat(missing));
             }
             page.extend(claim.as_ref().map(|claim| format!("; assigned to {}", escape_markdown(&claim.by))));
             page.push('\n');
         }
+        page.extend(omitted(alerts.len()));
     }
     page.push_str("\n## On call now\n\n");
     for call in &duty.on_call {
@@ -197,13 +290,13 @@ mod tests {
     fn handover_lists_undelivered_members_and_phone_numbers() {
         let at = "2026-12-20T06:00:00Z";
         let alert = json!({
-            "id": "ab".repeat(16), "tlp": "green", "received_at": at,
+            "id": "ab".repeat(16), "tlp": "green", "received_at": at, "class": "priority", "status": "active",
             "code": "108M-SBXH", "severity": "severe", "owner": "UA", "title": "Substation\u{7} tripped", "missing": ["PL"],
             "claim": {"by": "Olena", "node": "ua-1", "since": at, "until": at, "token": 1},
         });
         let duty = json!({
             "tlp": "green", "at": at, "since": "2026-12-19T22:00:00Z", "not_reached": [alert],
-            "new": [], "unanswered": [], "changed_since_answer": [],
+            "new": [], "unanswered": [], "changed_since_answer": [], "attention": {"items": [], "truncated": false},
             "on_call": [{"member": "PL", "phones": [{"number": "+48 22 000 000"}], "name": "Duty desk",
                 "local_time": "07:00", "unreachable": true}],
         });

@@ -40,10 +40,17 @@ pub(super) fn print(alert: &Stored<AlertView>, out: &mut Printer) -> io::Result<
     print_list("timeline", &alert.timeline, out)?;
     print_list("supersedes", &alert.supersedes, out)?;
     print_list("related", &alert.related, out)?;
-    print_list("translations", alert.translations.iter().map(|(lang, text)| format!("{lang}: {}", flat(text))), out)?;
+    let translations = alert.translations.iter().map(|(lang, text)| {
+        let mark = if text.outdated { " (OUTDATED: the original has changed)" } else { "" };
+        format!("{lang}{mark}: {}", flat(&Vec::from_iter([&text.title].into_iter().chain(&text.body))))
+    });
+    print_list("translations", translations, out)?;
     let responses =
         alert.responses.iter().map(|(member, response)| format!("{member:<16}{}", format_response(response)));
     print_list("responses", responses, out)?;
+    if let count @ 1.. = alert.comments().len() {
+        out.line(&format!("\n{}\n  to read all {count}: vatra alert comments {}", print::bold("comments"), alert.id))?;
+    }
     let conflicts = alert.conflicts.iter().map(|(field, values)| format!("{field:<16}{}", format_conflict(values)));
     print_list("unresolved conflicts", conflicts, out)
 }
@@ -107,6 +114,8 @@ fn thousands(number: u64) -> String {
 /// Formats a member's response, marking it as outdated if the alert's severity has since been raised.
 fn format_response(response: &ResponseView) -> String {
     let mut shown = ResponseView { answered: None, outdated: false, version: Vec::new(), ..response.clone() };
+    shown.comments.clear();
+    shown.cleared.clear();
     let sightings = std::mem::take(&mut shown.sightings).into_iter().map(|sighting| {
         format!(", {} ({})", if sighting.is_positive() { "sighting" } else { "negative sighting" }, flat(&sighting))
     });

@@ -16,7 +16,7 @@ pub(super) fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
 }
 
 /// File that appears under its final name only after `commit`. Dropping it earlier deletes the partial file.
-pub(super) struct AtomicFile {
+pub(crate) struct AtomicFile {
     path: PathBuf,
     part: PathBuf,
     file: File,
@@ -25,7 +25,7 @@ pub(super) struct AtomicFile {
 
 impl AtomicFile {
     /// Creates the temporary `.part` file, replacing any left by an earlier attempt.
-    pub(super) fn create(path: &Path) -> anyhow::Result<AtomicFile> {
+    pub(crate) fn create(path: &Path) -> anyhow::Result<AtomicFile> {
         let part = with_suffix(path, ".part");
         let file = as_owner(&part, || {
             // Remove a leftover file rather than write to it: it could be a link. If it remains, creation fails.
@@ -36,7 +36,7 @@ impl AtomicFile {
     }
 
     /// Syncs the file, renames it to its final name and syncs the directory.
-    pub(super) fn commit(mut self) -> anyhow::Result<()> {
+    pub(crate) fn commit(mut self) -> anyhow::Result<()> {
         let file_name = self.path.display().to_string();
         self.file.sync_all().with_context(|| file_name.clone())?;
         as_owner(&self.part, || fs::rename(&self.part, &self.path)).with_context(|| file_name.clone())?;

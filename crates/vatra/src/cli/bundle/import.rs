@@ -126,7 +126,7 @@ fn print_result(result: &BundleImportResult, receipt: Option<&Path>, out: &mut P
     Ok(())
 }
 
-fn progress_bar(bytes: u64) -> ProgressBar {
+pub(crate) fn progress_bar(bytes: u64) -> ProgressBar {
     if !print::stderr_is_terminal() {
         return ProgressBar::with_draw_target(None, ProgressDrawTarget::hidden());
     }
