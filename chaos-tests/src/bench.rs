@@ -3,6 +3,7 @@
 //! Each scenario has its own module and runs in a fresh [`Lab`]. The `figure` module defines the measurements and their
 //! targets.
 
+mod attachment;
 mod callers;
 mod concurrency;
 mod console;
@@ -56,6 +57,8 @@ pub enum Scenario {
     Callers,
     /// Latency of the board with 13 members, through the API and in a browser.
     Console,
+    /// Latency of flash alerts behind a 16 MiB attachment on a 256 kbit/s link.
+    Attachment,
     /// TAXII pages, webhooks, and bulk import with 100 sinks or with sealing.
     Outputs,
     /// List throughput for restricted alerts, optionally against a baseline binary.
@@ -161,6 +164,10 @@ impl Bench<'_> {
         if scenario.includes(Scenario::Console) {
             println!("console: 2 nodes, 13 members, up to {} alerts, one browser", console::ALERTS);
             figures.extend(console::measure(self.corpus, self.options.dir.as_deref())?);
+        }
+        if scenario.includes(Scenario::Attachment) {
+            println!("attachment: 2 nodes, 256 kbit/s, flash alerts behind a 16 MiB file");
+            figures.extend(attachment::measure(self.options.dir.as_deref())?);
         }
         if scenario.includes(Scenario::Outputs) {
             println!("outputs: TAXII, webhooks and 100 sinks with {} alerts", self.options.alerts);

@@ -58,6 +58,8 @@ def round_trip_preserves_documented_fields():
         sent, got = FULL[field], view.get(field)
         if field == "indicators":
             return {(item["value"], item.get("to_ids")) for item in got or []} == {(item["value"], item["to_ids"]) for item in sent}
+        if field == "translations":
+            return all(text.items() <= (got or {}).get(lang, {}).items() for lang, text in sent.items())
         if field == "references":
             return sent[0]["url"] in [item.get("url") for item in got or []]
         if isinstance(sent, list):
@@ -148,6 +150,17 @@ def roster_parses_as_vcard():
     [card] = vobject.readComponents(cards.text)
     assert (card.fn.value, card.tel.value, card.key.value) == (name, "+380 44 000 00 00", "https://cert.example/a%2Cb.asc")
     assert max(map(len, cards.content.split(b"\r\n"))) <= 75
+    assert card.n.value.family == name
+
+
+def shifts_parse_as_single_utc_events():
+    person = call("POST", "/contacts", {"name": "Олена Коваль", "party": "person", "phones": [{"number": "+380 50 555 0100"}]})["id"]
+    # Kyiv sets its clocks back during this night, so the shift lasts 13 hours.
+    shift = {"id": "night", "person": person, "from": "2027-10-30T17:00:00Z", "to": "2027-10-31T06:00:00Z"}
+    call("POST", "/contacts", {"name": "Desk", "tz": "Europe/Kyiv", "shifts": [shift]})
+    [event] = vobject.readOne(send("GET", "/feeds/shifts/UA.ics").text).vevent_list
+    assert event.summary.value == "UA on call: Олена Коваль" and "+380 50 555 0100" in event.description.value
+    assert (event.dtstart.value.isoformat(), event.dtend.value.isoformat()) == ("2027-10-30T17:00:00+00:00", "2027-10-31T06:00:00+00:00")
 
 
 assert send("GET", "/feeds/misp/manifest.json").json() == {}
@@ -156,3 +169,4 @@ feeds_reflect_updates_cancellation_and_expiry()
 misp_feed_supports_all_types_and_large_alerts()
 feeds_enforce_clearance()
 roster_parses_as_vcard()
+shifts_parse_as_single_utc_events()

@@ -167,7 +167,7 @@ async def jetstream():
 
 
 def mail():
-    messages = []
+    messages, attention = [], []
 
     class Relay:
         async def handle_RCPT(self, _server, _session, envelope, address, _options):
@@ -175,13 +175,15 @@ def mail():
             return "550 No such mailbox" if address.startswith("left") else "250 OK"
 
         async def handle_DATA(self, _server, _session, envelope):
-            messages.append(email.message_from_bytes(envelope.content, policy=email.policy.default))
+            message = email.message_from_bytes(envelope.content, policy=email.policy.default)
+            (attention if "<attention." in message["Message-ID"] else messages).append(message)
             return "250 OK"
 
     relay = Controller(Relay(), "127.0.0.1", free_port(), tls_context=TLS, require_starttls=True, ready_timeout=30)
     relay.start()
     people = ("--from", "vatra@cert.example", "--to", "left@cert.example", "--to", "duty@cert.example")
     add("email", "duty", f"starttls://localhost:{relay.port}", *people)
+    publish("Imported", severity="extreme", **{"class": "bulk"})
     slow, severe = publish("Slow mail"), publish("Мережа лежить", severity="severe", instruction="Call us.")
     until("the first email", lambda: messages)
     call("PATCH", f"/alerts/{severe}", {"body": "Fixed a typo."})
@@ -192,12 +194,17 @@ def mail():
     subjects = [(message["Subject"].split(" UA ")[0], message["Subject"].split(": ")[1]) for message in messages]
     assert subjects == [("TLP:GREEN SEVERE", "Мережа лежить"), ("TLP:GREEN NOW EXTREME", "Slow mail"), ("TLP:GREEN CANCELLED", "Мережа лежить")], subjects
     assert "Recommended action: Call us." in messages[0].get_content()
+    # LT has never connected, so the desk is told to call it.
+    until("the attention item", lambda: any("LT does not know that the alert is cancelled" in it.get_content() for it in attention))
+    hidden = call("GET", f"/alerts/{publish('MARKER', severity='severe', tlp='green', audience=['LT'])}")["code"]
+    until("the sealed item", lambda: any(hidden in it.get_content() for it in attention))
+    assert not any("MARKER" in str(it["Subject"]) + it.get_content() for it in attention)
 
     # The title of a sealed alert is never in the subject, even if the sink receives the whole alert.
     vatra("sink", "remove", "duty")
     add("email", "cleared", f"starttls://localhost:{relay.port}", *people, "--tlp", "red", "--whole")
     red = publish("MARKER", severity="severe", tlp="red", audience=["LT"])
-    until("the sealed alert", lambda: "MARKER" in messages[-1].get_content())
+    until("the sealed alert", lambda: "TLP:RED" in messages[-1]["Subject"])
     subject = f"TLP:RED SEVERE UA {call('GET', f'/alerts/{red}')['code']}"
     assert messages[-1]["Subject"] == subject and messages[-1].get_content().startswith(f"{subject}: MARKER")
 

@@ -15,8 +15,11 @@ use crate::lab::{LINKED_SECONDS_MAX, Lab, LabConfig};
 
 /// Number of active alerts while board latency and alert arrival are measured.
 const BOARD_ALERTS: u64 = 1_000;
-/// Number of active alerts while console start-up is measured.
-pub(super) const ALERTS: u64 = 10_000;
+/// Numbers of active alerts with which console start-up is compared.
+const FEW_ALERTS: u64 = 100;
+pub(super) const ALERTS: u64 = 200_000;
+/// Number of alerts in one bulk request.
+const BATCH_ALERTS: u64 = 10_000;
 /// Number of times the board is fetched.
 const BOARD_FETCHES: usize = 300;
 /// Maximum time for both nodes to converge, in seconds.
@@ -31,7 +34,9 @@ pub(super) fn measure(corpus: &Corpus, dir: Option<&Path>) -> anyhow::Result<Vec
     lab.start(1)?;
     lab.wait_until(LINKED_SECONDS_MAX, "link", || Ok(!lab.client(0).links_up()?.is_empty()))?;
 
-    fill(&lab, corpus, 0..BOARD_ALERTS)?;
+    fill(&lab, corpus, 0..FEW_ALERTS)?;
+    let start_with_few = start_time(&lab)?;
+    fill(&lab, corpus, FEW_ALERTS..BOARD_ALERTS)?;
     let boards = read_boards(&lab)?;
     let mut figures = vec![(Figure::BoardP50, quantile(&boards, 0.5)), (Figure::BoardP99, quantile(&boards, 0.99))];
     if let Some(results) = in_browser(&lab, "arrivals")? {
@@ -42,15 +47,28 @@ pub(super) fn measure(corpus: &Corpus, dir: Option<&Path>) -> anyhow::Result<Vec
             .push((Figure::OpenConsole, results["load_percent"].as_f64().context("missing load percentage")?.max(0.0)));
     }
     fill(&lab, corpus, BOARD_ALERTS..ALERTS)?;
-    if let Some(results) = in_browser(&lab, "start")? {
-        figures.push((Figure::ConsoleStart, quantile(&sorted(&results["start_ms"])?, 0.5)));
+    // Indexing would compete with the browser for the processor.
+    lab.wait_until(600, "the search index", || {
+        let is_behind =
+            |node| anyhow::Ok(lab.client(node).get("/api/v1/alerts?text=a&limit=1")?.json()["index_behind"] == true);
+        Ok(!is_behind(0)? && !is_behind(1)?)
+    })?;
+    if let Some((few, many)) = start_with_few.zip(start_time(&lab)?) {
+        figures.extend([(Figure::ConsoleStart, many), (Figure::ConsoleStartRatio, many / few)]);
     }
     Ok(figures)
 }
 
+/// Returns the median time until the board is usable in milliseconds, or `None` if there is no browser.
+fn start_time(lab: &Lab) -> anyhow::Result<Option<f64>> {
+    in_browser(lab, "start")?.map(|results| Ok(quantile(&sorted(&results["start_ms"])?, 0.5))).transpose()
+}
+
 /// Publishes alerts on the first node and waits until the second node has them.
 fn fill(lab: &Lab, corpus: &Corpus, numbers: Range<u64>) -> anyhow::Result<()> {
-    lab.client(0).bulk(corpus.lines(numbers))?;
+    for start in numbers.clone().step_by(BATCH_ALERTS as usize) {
+        lab.client(0).bulk(corpus.lines(start..numbers.end.min(start + BATCH_ALERTS)))?;
+    }
     lab.wait_converged(&[0, 1], CONVERGE_SECONDS_MAX)?;
     Ok(())
 }

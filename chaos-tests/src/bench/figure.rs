@@ -109,8 +109,14 @@ pub enum Figure {
     ListAllRate,
     /// Loss of that throughput against the baseline binary.
     ListAllLoss,
-    /// Time from a console reload until the board shows alerts, with 10,000 alerts stored.
+    /// Time from a console reload until the board shows alerts, with 200,000 alerts stored.
     ConsoleStart,
+    /// The same time, divided by that with 100 alerts.
+    ConsoleStartRatio,
+    /// Time to upload and store a sealed 16 MiB attachment.
+    AttachmentUpload,
+    /// Maximum time from publishing a flash alert until it is stored at a node that is receiving that attachment.
+    FlashBehindAttachment,
     /// Bulk import rate of alerts with indicators, until they are durable.
     SearchImportRate,
     /// Ratio of that rate to the rate of the baseline binary.
@@ -281,7 +287,12 @@ impl Figure {
             Figure::ListAllLoss => ("lists", "all pages, loss against baseline", "%", Some(AtMost(5.0)), None),
             Figure::OpenConsole => ("console", "node CPU for an open console", "% of a core", Some(AtMost(0.5)), None),
             Figure::ConsoleStart => {
-                ("console", "reload -> board shown, 10,000 alerts", "ms", Some(AtMost(1_000.0)), None)
+                ("console", "reload -> board shown, 200,000 alerts", "ms", Some(AtMost(1_000.0)), None)
+            }
+            Figure::ConsoleStartRatio => ("console", "board shown, 200,000 alerts / 100", "x", Some(AtMost(1.5)), None),
+            Figure::AttachmentUpload => ("attachment", "upload of 16 MiB, sealed", "ms", None, None),
+            Figure::FlashBehindAttachment => {
+                ("attachment", "flash behind it at 256 kbit/s, max", "ms", Some(AtMost(3_000.0)), None)
             }
             Figure::SearchImportRate => ("search", "import, until durable", "alerts/s", None, None),
             Figure::SearchImportRatio => ("search", "import rate / baseline", "x", Some(AtLeast(0.85)), None),

@@ -29,7 +29,7 @@ fn has_event(events: &[Event], kind: &str, id: &str) -> bool {
 /// Fails if any read path of `node` returns the alert `id` or the text `marker`.
 fn check_invisible(lab: &Lab, node: usize, id: &str, marker: &str) -> Result<()> {
     let client = lab.client(node);
-    for path in ["", "/history", "/indicators", "/reach"] {
+    for path in ["", "/history", "/indicators", "/reach", "/comments", "/related", "/attachments"] {
         client.get(&format!("/api/v1/alerts/{id}{path}"))?.expect_status(404)?;
     }
     let (search, misp) = (format!("/api/v1/alerts?text={marker}"), "/feeds/misp/manifest.json");

@@ -1,5 +1,7 @@
 //! Process tests: real nodes run as separate processes and are subjected to user actions and faults.
 
+mod attachments;
+mod attention;
 mod audit;
 mod automerge_boundary;
 mod bad_input;

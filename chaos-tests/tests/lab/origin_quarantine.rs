@@ -46,10 +46,12 @@ fn new_records_of_a_quarantined_member_are_withheld_until_release() -> Result<()
         assert_eq!(replayed(lab, UA, &withheld, &last)?, [""; 0]);
         assert_eq!(replayed(lab, UA, &erased, &last)?, [""; 0]);
         assert_eq!(replayed(lab, UA, &earlier, &last)?, ["vatra.alert.created"]);
-        for path in ["", "/history", "/indicators", "/reach"] {
+        for path in ["", "/history", "/indicators", "/reach", "/comments", "/related", "/attachments"] {
             lab.client(UA).get(&format!("/api/v1/alerts/{withheld}{path}"))?.expect_status(404)?;
         }
-        for path in ["/api/v1/alerts", "/api/v1/alerts?text=Withheld", "/api/v1/board", "/api/v1/duty"] {
+        for path in
+            ["/api/v1/alerts", "/api/v1/alerts?text=Withheld", "/api/v1/board", "/api/v1/duty", "/api/v1/attention"]
+        {
             let page = lab.client(UA).get(path)?.expect_status(200)?.to_string();
             assert!(!page.contains(&withheld) && !page.contains(&sealed), "{path}: {page}");
         }

@@ -126,10 +126,17 @@ fn search(tlp: &str, audience: &Value) -> anyhow::Result<BTreeMap<&'static str, 
         }
         let green = lab.cli(node).run(["token", "add", "--json", "--name", "green", "--role", "operator"])?.json()?;
         let unauthorised = if [UA, LT].contains(&node) { admin.with_token(&text(&green, "token")) } else { admin };
-        let of_alert = ["", "/history", "/indicators", "/reach"].map(|part| format!("alerts/{id}{part}"));
-        for path in
-            of_alert.iter().map(String::as_str).chain(["alerts", "contacts", "board", "duty", "roster/UA", "audiences"])
-        {
+        let of_alert = ["", "/history", "/indicators", "/reach", "/comments", "/related", "/attachments"]
+            .map(|part| format!("alerts/{id}{part}"));
+        for path in of_alert.iter().map(String::as_str).chain([
+            "alerts",
+            "contacts",
+            "board",
+            "duty",
+            "attention",
+            "roster/UA",
+            "audiences",
+        ]) {
             search.scan("answers", unauthorised.get(&format!("/api/v1/{path}"))?.text.as_bytes());
         }
         search.scan("answers", unauthorised.get("/api/v1/alerts?text=m*")?.text.as_bytes());
