@@ -95,6 +95,49 @@ fn every_change_after_an_acknowledgement_is_listed_until_cleared() -> Result<()>
 }
 
 #[test]
+fn repeated_restored_and_unseen_changes_are_not_lost() -> Result<()> {
+    let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
+    let (ua, lt) = (lab.client(UA), lab.client(LT));
+    let id = ua.publish(&with(alert("Grid", "green"), json!({"instruction": "A", "writers": ["UA", "LT"]})))?.id;
+    let path = format!("/api/v1/alerts/{id}");
+    wait_for(&lab, lt, &["new"])?;
+    let shown = lt.get(&path)?.etag;
+    ua.update(&id, &json!({"instruction": "B"}))?;
+    lab.wait_converged(&[UA, LT], SECONDS_MAX)?;
+    let headers = [("content-type", "application/json"), ("if-match", shown.as_str())];
+    lt.send_with(Method::PUT, &format!("{path}/response"), &headers, br#"{"acknowledged": {"by": "x"}}"#.into())?
+        .expect_status(412)?;
+    acknowledge(lt, &id)?;
+    for patch in [json!({"instruction": "C", "severity": "minor"}), json!({"instruction": "B", "severity": "severe"})] {
+        ua.update(&id, &patch)?;
+    }
+    lab.wait_converged(&[UA, LT], SECONDS_MAX)?;
+    assert_eq!(wait_for(&lab, lt, &["severity_raised", "instruction_changed"])?[1]["diff"][0]["text"], "C");
+    vatra(&lab, LT, &format!("duty clear {id}"))?;
+
+    // The owner is told of a co-writer's changes, and the co-writer is not.
+    lt.update(&id, &json!({"instruction": "D"}))?;
+    clear(ua, &wait_for(&lab, ua, &["instruction_changed"])?[0])?;
+    wait_for(&lab, lt, &[])?;
+    for _ in 0..2 {
+        lt.respond(&id, &json!({"assistance": "requested"}))?;
+        clear(ua, &wait_for(&lab, ua, &["assistance"])?[0])?;
+        lt.respond(&id, &json!({"assistance": "none"}))?;
+    }
+
+    lab.wait_converged(&[UA, LT], SECONDS_MAX)?;
+    ua.cut(json!("all"), 600, "test")?;
+    lab.wait_until(SECONDS_MAX, "the cut", || Ok(lt.links_up()?.is_empty()))?;
+    lt.update(&id, &json!({"body": "Concurrent"}))?;
+    ua.post(&format!("{path}/cancel"), &json!({}))?.expect_status(200)?;
+    ua.heal()?;
+    clear(lt, &wait_for(&lab, lt, &["reopened"])?[0])?;
+    wait_for(&lab, ua, &["reopened"])?;
+    ua.post(&format!("{path}/cancel"), &json!({}))?.expect_status(200)?;
+    wait_for(&lab, lt, &["ended"]).map(drop)
+}
+
+#[test]
 fn item_that_is_cleared_on_one_node_is_cleared_for_the_site() -> Result<()> {
     let SiteLab { lab, size } = SiteLab::start(2)?;
     let id = lab.client(size).publish(&alert("Grid", "green"))?.id;
@@ -154,6 +197,10 @@ fn feeds_do_not_bury_an_incident() -> Result<()> {
     let rest = ids(&json!(items(ua, &format!("board?limit=1000&cursor={}", text(&first, "next")))?));
     assert_eq!((ids(&first["items"]), &rest[0], rest.len()), (vec![incident], &routine, 521));
     assert_eq!(items(ua, "board?limit=1&newest_first=true")?[0]["class"], "bulk");
+
+    let imported = lt.publish(&with(alert("Escalated", "green"), json!({"class": "bulk"})))?.id;
+    lt.update(&imported, &json!({"severity": "extreme"}))?;
+    assert_eq!(wait_for(&lab, ua, &["new", "new"])?[0]["title"], "Escalated");
     Ok(())
 }
 
@@ -243,6 +290,10 @@ fn contacts_are_imported_once_and_found_by_role() -> Result<()> {
             result
         );
     }
+    fs::write(&file, card("FN:Desk"))?;
+    assert!(
+        lab.cli(UA).run(["contact", "import", &file.display().to_string()])?.stderr.contains("same label and audience")
+    );
     let found = vatra(&lab, UA, "contact list --text officer")?;
     assert_eq!((&found["total"], &found["items"][0]["name"]), (&json!(1), &json!("Desk")));
     Ok(())

@@ -61,7 +61,7 @@ routes! {
         -> Receipt => alerts::update;
 
     /// Set this member's response to an alert
-    PUT "/api/v1/alerts/{id}/response" WRITE RespondToAlert { id: RecordId, body: ResponseDraft }
+    PUT "/api/v1/alerts/{id}/response" WRITE RespondToAlert { id: RecordId, if_match: IfMatch, body: ResponseDraft }
         -> Receipt => alerts::respond;
 
     /// Withdraw an alert

@@ -249,6 +249,7 @@ impl AlertService for NodeService {
         caller: &Caller,
         id: RecordId,
         mut response: ResponseDraft,
+        if_match: IfMatch,
     ) -> Result<Receipt, ServiceError> {
         // A note replaces the previous one, so keep each in the thread too.
         if let Some(text) = response.note.as_new().cloned() {
@@ -263,7 +264,7 @@ impl AlertService for NodeService {
                 .with_field("to")
                 .with_remedy("correct the code"));
         }
-        let options = call_options(caller, IfMatch::default());
+        let options = call_options(caller, if_match);
         self.call_one(LocalOp::Respond { record: id, draft: Box::new(response) }, options).await
     }
 

@@ -27,6 +27,8 @@ pub enum AttentionKind {
     InstructionChanged,
     /// An alert that we acknowledged or cleared was cancelled, resolved or superseded.
     Ended,
+    /// An alert that had ended is active again, or its ending is disputed.
+    Reopened,
     /// `member` addressed a comment to us.
     Question,
     /// `member` requests assistance.
@@ -67,7 +69,7 @@ pub struct AttentionItem {
     /// The member that asks, or that must be called.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub member: Option<MemberCode>,
-    /// The question, the request, the new instruction or the reason for the ending. Long text is truncated.
+    /// The question, the request, the current instruction or the reason for the ending. Long text is truncated.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub text: Option<String>,
     /// The severity before it was raised.
@@ -113,6 +115,7 @@ impl AttentionItem {
             AttentionKind::SeverityRaised => format!("Severity raised to {severity}"),
             AttentionKind::InstructionChanged => "Instruction changed".to_owned(),
             AttentionKind::Ended => format!("Alert {}", self.status),
+            AttentionKind::Reopened => "Alert is active despite its ending".to_owned(),
             AttentionKind::Question => format!("Message from {member}"),
             AttentionKind::Assistance => format!("{member} requests assistance"),
             AttentionKind::Overdue => format!("{member} has not acknowledged"),

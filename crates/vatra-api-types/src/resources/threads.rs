@@ -53,7 +53,7 @@ pub struct ThreadComment {
 /// The alerts that are linked with an alert.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct RelatedAlerts {
-    /// The linked alerts that this node has and that the client may read: all outgoing links, and the newest 200 incoming.
+    /// The linked alerts that this node has and that the client may read: all outgoing links, and each member's newest 50 incoming.
     pub items: Vec<RelatedAlert>,
     /// Whether the search index is behind the store, so that incoming links may be missing.
     pub index_behind: bool,

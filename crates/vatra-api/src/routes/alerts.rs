@@ -79,9 +79,10 @@ pub(crate) async fn update<S: Service>(
 
 pub(crate) async fn respond<S: Service>(
     call: Call<S>,
-    RespondToAlert { id, body }: RespondToAlert,
+    RespondToAlert { id, if_match, body }: RespondToAlert,
 ) -> Handled<Receipt> {
-    Ok(Reply::json(&call.service().respond(&call.caller, id, body).await?))
+    let outcome = call.service().respond(&call.caller, id, body, if_match.clone()).await;
+    update_reply(&if_match, outcome, || call.api.shared.service.alert(id)).await
 }
 
 pub(crate) async fn cancel<S: Service>(

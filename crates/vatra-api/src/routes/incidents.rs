@@ -9,7 +9,7 @@ use vatra_api_types::routes::{
     AddComment, ClearAttention, DownloadAttachment, ListAttachments, ListComments, ListRelatedAlerts, ReadAttention,
     UploadAttachment,
 };
-use vatra_api_types::{Attachments, Attention, CommentBody, Comments, Problem, Raw, Receipt, RelatedAlerts};
+use vatra_api_types::{Attachments, Attention, CommentBody, Comments, IfMatch, Problem, Raw, Receipt, RelatedAlerts};
 use vatra_model::draft::{CommentDraft, ResponseDraft};
 use vatra_model::file::FILE_BYTES_MAX;
 
@@ -30,7 +30,8 @@ pub(crate) async fn attention<S: Service>(call: Call<S>, _: ReadAttention) -> Ha
 }
 
 pub(crate) async fn clear<S: Service>(call: Call<S>, ClearAttention { id, body }: ClearAttention) -> Handled<Receipt> {
-    Ok(Reply::json(&call.service().respond(&call.caller, id, ResponseDraft::clearing(&body.keys)?).await?))
+    let draft = ResponseDraft::clearing(&body.keys)?;
+    Ok(Reply::json(&call.service().respond(&call.caller, id, draft, IfMatch::default()).await?))
 }
 
 pub(crate) async fn comments<S: Service>(call: Call<S>, ListComments { id }: ListComments) -> Handled<Comments> {
@@ -53,7 +54,7 @@ pub(crate) async fn add_comment<S: Service>(
     };
     let draft = ResponseDraft { comment: Some(comment), ..ResponseDraft::default() };
     draft.check()?;
-    Ok(Reply::json(&call.service().respond(&call.caller, id, draft).await?))
+    Ok(Reply::json(&call.service().respond(&call.caller, id, draft, IfMatch::default()).await?))
 }
 
 pub(crate) async fn related<S: Service>(

@@ -64,6 +64,7 @@ pub trait AlertService {
         caller: &Caller,
         id: RecordId,
         response: ResponseDraft,
+        if_match: IfMatch,
     ) -> impl Future<Output = Result<Receipt, ServiceError>> + Send;
 
     /// Cancels or resolves an alert, appending `reason` to its timeline.

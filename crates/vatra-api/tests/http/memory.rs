@@ -273,7 +273,7 @@ impl AlertService for Node {
         self.0.edit(id, serde_json::to_value(&patch).unwrap(), EventType::AlertUpdated)
     }
 
-    async fn respond(&self, _: &Caller, id: RecordId, _: ResponseDraft) -> Result<Receipt, ServiceError> {
+    async fn respond(&self, _: &Caller, id: RecordId, _: ResponseDraft, _: IfMatch) -> Result<Receipt, ServiceError> {
         self.0.edit(id, json!({}), EventType::AlertResponded)
     }
 

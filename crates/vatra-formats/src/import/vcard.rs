@@ -14,6 +14,8 @@ use crate::export::tlp_label;
 
 /// Maximum number of cards in one file.
 pub const CARDS_MAX: usize = 2_000;
+/// Maximum number of warnings for one file.
+const WARNINGS_MAX: usize = 200;
 /// Maximum number of properties of one card that are read.
 const PROPERTIES_MAX: usize = 200;
 
@@ -41,13 +43,21 @@ pub fn read(text: &str) -> Result<Cards, DraftError> {
             }
             Entry::VCard(mut card) => {
                 count += 1;
-                let mut warn = |warning: String| cards.warnings.push(format!("card {count}: {warning}"));
+                let mut warn = |warning: String| match cards.warnings.len() {
+                    ..WARNINGS_MAX => cards.warnings.push(format!("card {count}: {warning}")),
+                    WARNINGS_MAX => cards.warnings.push("further warnings are omitted".to_owned()),
+                    _ => {}
+                };
                 if card.entries.len() > PROPERTIES_MAX {
                     card.entries.truncate(PROPERTIES_MAX);
                     warn(format!("only the first {PROPERTIES_MAX} properties were read"));
                 }
-                let contact = contact_of(&card, &mut warn);
-                cards.contacts.extend(contact);
+                let Some(contact) = contact_of(&card, &mut warn) else { continue };
+                if cards.contacts.iter().any(|other| other.external_id == contact.external_id) {
+                    warn(format!("skipped, because an earlier card for {} has the same identity", contact.name));
+                } else {
+                    cards.contacts.push(contact);
+                }
             }
             Entry::Eof if count > 0 => return Ok(cards),
             _ => return Err(invalid(&format!("is not a complete vCard at card {}", count + 1))),

@@ -273,10 +273,13 @@ impl AlertPatch {
         let translated = Translation::source_of(self.title.as_new().unwrap_or(&view.title), body.map(String::as_str));
         let mut ops = Ops::default();
         ops.patched("title", self.title, Value::Text);
-        ops.patched("severity", self.severity, |value| Value::Text(value.to_string()));
+        ops.patched("severity", self.severity.clone(), |value| Value::Text(value.to_string()));
         ops.patched("tlp", self.tlp, |value| Value::Text(value.to_string()));
         ops.patched("status", self.status, |value| Value::Text(value.to_string()));
-        ops.patched("class", self.class, |value| Value::Text(value.to_string()));
+        // When a person raises the severity of an imported alert, it must reach the desks like any other.
+        let is_escalated = view.class == Class::Bulk && self.severity.as_new().is_some_and(|new| *new > view.severity);
+        let class = if is_escalated && self.class.is_keep() { Patched::Clear } else { self.class };
+        ops.patched("class", class, |value| Value::Text(value.to_string()));
         ops.patched("body", self.body, Value::Text);
         ops.patched("instruction", self.instruction, Value::Text);
         ops.patched("lang", self.lang, Value::Text);

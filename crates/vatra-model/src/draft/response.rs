@@ -8,6 +8,7 @@ use crate::change::{Op, Value};
 use crate::draft::ops::{Ops, time_value};
 use crate::draft::{DraftError, Patched, SetPatch, json};
 use crate::ids::MemberCode;
+use crate::limits::SECTION_BYTES_MAX;
 use crate::schema::alert_elements::{Element, write_element};
 use crate::schema::check::{self, CheckResult};
 use crate::schema::enums::{Agreement, Assessment, Assistance};
@@ -146,8 +147,10 @@ impl ResponseDraft {
         let own = alert.responses.get(&member);
         let comments = own.map_or(&[][..], |response| &response.comments);
         let is_same_note = self.note.as_new().is_some() && self.note.as_new() == own.and_then(|own| own.note.as_ref());
-        // A full thread must not prevent the response that the note belongs to.
-        let is_note_dropped = is_same_note || (self.note.as_new().is_some() && comments.len() >= COMMENTS_MAX);
+        // Comments cannot be removed, so they must leave room for the rest of the response.
+        let bytes = comments.iter().map(|comment| write_element(comment).len()).sum::<usize>();
+        let is_full = comments.len() >= COMMENTS_MAX || bytes >= SECTION_BYTES_MAX / 2;
+        let is_note_dropped = is_same_note || (self.note.as_new().is_some() && is_full);
         if is_note_dropped || comments.iter().any(|comment| Some(&comment.id) == id.as_ref()) {
             return Ok(None);
         }
@@ -158,7 +161,10 @@ impl ResponseDraft {
                 "address one of its readers",
             ));
         }
-        check::count("comments", comments.len() + 1, COMMENTS_MAX)?;
+        if is_full {
+            let problem = format!("would exceed this member's limit of {COMMENTS_MAX} comments or 1 MiB on this alert");
+            return Err(DraftError::new("text", problem, "continue in a related alert"));
+        }
         let number = alert.comments().last().map_or(1, |(_, last)| last.number.saturating_add(1));
         let id = id.unwrap_or_else(|| hex::encode(&Sha256::digest(format!("{number} {now} {by} {text}"))[..8]));
         Ok(Some(Comment { id, number, at: now, by, to, text }))

@@ -201,10 +201,10 @@ impl AlertView {
         self.files.iter().copied().filter(is_match)
     }
 
-    /// Returns the record ids of the parts of every file that one of `uploaders` has ever attached.
+    /// Returns the record ids of the parts of every file that `uploader` has ever attached.
     #[must_use]
-    pub fn file_parts(&self, uploaders: &[MemberCode]) -> Vec<RecordId> {
-        let files = self.files.iter().filter(|file| uploaders.contains(&file.owner));
+    pub fn file_parts(&self, uploader: MemberCode) -> Vec<RecordId> {
+        let files = self.files.iter().filter(|file| file.owner == uploader);
         files.flat_map(|file| file.part_ids(self)).collect()
     }
 

@@ -62,7 +62,8 @@ impl NodeCore {
         check_writer(self.me.member, &[view.summary().owner])?;
         let unreadable = |error: ProjectionError| LocalError::Unreadable(error_chain(&error));
         let (views, mut named) = (self.views(), Vec::new());
-        let files = view.as_alert().map(|alert| alert.file_parts(&alert.writers)).unwrap_or_default();
+        // Other writers erase their own files, which could otherwise exhaust our limit of erased changes.
+        let files = view.as_alert().map(|alert| alert.file_parts(self.me.member)).unwrap_or_default();
         for record in views.with_parts(snapshot, view.id()).map_err(unreadable)?.records().chain(files) {
             // Always include a record's first change, regardless of its author. This tells other writers which of their
             // parts to erase.
@@ -292,7 +293,7 @@ impl NodeCore {
         let mut named = Vec::new();
         for (entry, index) in changes.iter().filter(|(entry, _)| entry.origin.member == self.me.member) {
             named.push((entry.change_ref(*index), record));
-            // The owner cannot name the parts of a file that was uploaded concurrently with the erasure.
+            // The owner's statement names neither a co-writer's files nor a concurrent upload.
             named.extend(self.uploaded_parts(snapshot, entry, *index));
         }
         Ok(named.into_iter().map(|(change, record)| (change, views.origins.masked_record(&change, record))).collect())

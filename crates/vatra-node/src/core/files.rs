@@ -8,7 +8,8 @@ use vatra_model::part::PartName;
 use vatra_model::schema::alert_elements::Attachment;
 use vatra_model::view::AlertView;
 use vatra_model::{Change, Position, RecordId, SectionId, Seq, record_id};
-use vatra_projection::views::DecodedEntry;
+use vatra_projection::ProjectionError;
+use vatra_projection::views::{DecodedEntry, has_position};
 use vatra_record::Record;
 use vatra_store::Snapshot;
 
@@ -98,7 +99,11 @@ impl NodeCore {
         }
         let mut parts = Vec::new();
         for create in file.part_creates(alert, chunks) {
-            if snapshot.id(record_id(file.owner, &create))?.is_none_or(|id| id.created == Position(0)) {
+            let part = record_id(file.owner, &create);
+            // A revocation may have voided an earlier upload of the same file.
+            let is_stored =
+                || Ok::<_, ProjectionError>(has_position(snapshot, part)? && self.views().is_visible(snapshot, part)?);
+            if !is_stored().map_err(|error| LocalError::Unreadable(format!("{error:#}")))? {
                 parts.push(Change::Create(create));
             }
         }

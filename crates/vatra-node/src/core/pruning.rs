@@ -381,9 +381,7 @@ impl PruneScan {
                         return Ok(Vec::new());
                     }
                 }
-                Vec::from_iter(
-                    alert.all_parts().into_iter().map(|part| part.id).chain(alert.file_parts(&[self.member])),
-                )
+                Vec::from_iter(alert.all_parts().into_iter().map(|part| part.id).chain(alert.file_parts(self.member)))
             }
             Some(View::Part(part)) if is_gone(part.alert)? => Vec::new(),
             _ => return Ok(Vec::new()),

@@ -3,22 +3,24 @@
 //! The list is derived from replicated state, so all nodes of a member agree on it and it survives a restore. The items of an
 //! alert are cached until the alert changes. The conditions that depend on the clock or on the mesh are applied per request.
 
+mod history;
 mod rules;
 
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, HashMap};
 
 use parking_lot::Mutex;
 use vatra_api_types::limits::ATTENTION_KIND_ITEMS_MAX;
 use vatra_api_types::{Attention, AttentionItem, AttentionKind, OnCall, ServiceError};
-use vatra_model::change::{Op, Value};
 use vatra_model::schema::enums::Tlp;
-use vatra_model::view::{AlertView, View};
-use vatra_model::{Change, MemberCode, Position, RecordId, SectionId, WallMs};
+use vatra_model::view::View;
+use vatra_model::{MemberCode, Position, RecordId, WallMs};
 use vatra_projection::listing::ListRow;
 use vatra_site::QuarantinedOrigin;
 use vatra_store::Snapshot;
 use vatra_stream::Filter;
 
+use self::history::History;
 use self::rules::{Calls, Rules, is_announced};
 use super::duty_desk::{MemberFrontiers, on_call};
 use super::{Inner, NodeService, lists};
@@ -56,12 +58,17 @@ struct Entry {
 pub(super) struct Situation {
     pub(super) frontiers: MemberFrontiers,
     pub(super) unreachable: Vec<MemberCode>,
-    quarantined: Vec<QuarantinedOrigin>,
+    /// The members that are in quarantine or have a node that is.
+    quarantined: Vec<MemberCode>,
 }
 
 impl NodeService {
     pub(super) async fn situation(&self) -> Result<Situation, ServiceError> {
-        let quarantined = self.quarantined_origins().into_iter().map(|(origin, _)| origin).collect();
+        let member_of = |(origin, _)| match origin {
+            QuarantinedOrigin::Member(member) => Some(member),
+            QuarantinedOrigin::Node(node) => self.trust().member(&node),
+        };
+        let quarantined = self.quarantined_origins().into_iter().filter_map(member_of).collect();
         let (frontiers, unreachable) = (self.member_frontiers().await?, self.unreachable_members().await?);
         Ok(Situation { frontiers, unreachable, quarantined })
     }
@@ -148,6 +155,13 @@ pub(super) fn open_items(
         {
             continue;
         }
+        // A sink must not send what an origin in quarantine has written.
+        if filter.is_some()
+            && !items.is_empty()
+            && inner.shared.origin_filter.rule_for(views, &snapshot, row.record, row.latest)?.is_some()
+        {
+            continue;
+        }
         // The label may have been raised since the row was read.
         items.into_iter().filter(|item| item.tlp <= clearance).for_each(|item| list.push(item));
     }
@@ -217,6 +231,7 @@ fn possible_kinds(
     let may_be_overdue = deadline_ms.is_some_and(|ms| row.latest != row.created || row.latest_at.plus(ms) <= now);
     let kinds = [
         (AttentionKind::New, !is_own),
+        (AttentionKind::Ended, is_own && row.latest != row.created),
         (AttentionKind::Overdue, is_own && may_be_overdue),
         (AttentionKind::Undelivered, is_own && !situation.unreachable.is_empty()),
     ];
@@ -235,33 +250,17 @@ fn derive(
     let stored_at = snapshot.stream_row(row.created)?.map(|first| first.received);
     let received_at =
         stored_at.map_or(row.latest_at, |at| inner.current_listing().corrections().local_time(row.created, at));
-    let rules = Rules { alert: &alert, own: inner.member, received_at };
+    let read: &dyn Fn() -> History = &|| History::read(&inner.shared.views, snapshot, row.record);
+    let rules = Rules { alert: &alert, own: inner.member, received_at, history: LazyCell::new(read) };
     let readers = || frontiers.other_readers(alert.audience.as_ref());
     let responders =
         Vec::from_iter(readers().filter(|member| frontiers.trust.charter().current().is_full_member(*member)));
-    let changes = rules.changes(|tag| find_instruction(inner, snapshot, row.record, tag));
     Ok(Some(Entry {
         latest: row.latest,
-        items: [changes, rules.requests(), rules.deadlines(&responders, config)].concat().into(),
+        items: [rules.changes(), rules.requests(), rules.deadlines(&responders, config)].concat().into(),
         ends_at: if alert.status.is_terminal() { Some(alert.modified_at.to_ms()) } else { alert.expires },
         calls: rules.calls(readers()).filter(|_| frontiers.may_be_missing(row)).map(Box::new),
     }))
-}
-
-/// Searches the history of an alert for the instruction that has `tag`.
-fn find_instruction(inner: &Inner, snapshot: &Snapshot, alert: RecordId, tag: &str) -> Option<String> {
-    let changes = inner.shared.views.changes_of(snapshot, alert).ok()?;
-    let ops = changes.into_iter().flat_map(|(entry, index)| match entry.change(index) {
-        Ok(Change::Create(create)) => create.ops,
-        Ok(Change::Edit(edit)) if edit.section == SectionId::Core => edit.ops,
-        _ => Vec::new(),
-    });
-    ops.into_iter().find_map(|op| match op {
-        Op::Set { field, value: Value::Text(text) } if field == "instruction" && AlertView::tag_of(&text) == tag => {
-            Some(text)
-        }
-        _ => None,
-    })
 }
 
 /// Returns the items of `entry` that apply at `now` and in `situation`.
@@ -293,7 +292,7 @@ fn current_items(
         (AttentionKind::New, _) => entry.ends_at.is_none_or(|end| now < end.plus(ENDED_UNSEEN_MS)),
         // A member cannot acknowledge an alert that has not reached it.
         (AttentionKind::Overdue, Some(member)) => item.at <= now && !is_expired && !cut_off.contains(&member),
-        (_, Some(member)) => !quarantined.contains(&QuarantinedOrigin::Member(member)),
+        (_, Some(member)) => !quarantined.contains(&member),
         _ => true,
     };
     let mut items = Vec::from_iter(entry.items.iter().filter(applies).cloned());

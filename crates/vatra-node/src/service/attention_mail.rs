@@ -3,7 +3,6 @@
 //! Items that appear together share one message. Which items have been sent is not stored, so a sink that starts sends one
 //! message with all open items.
 
-use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::time::Duration;
 
@@ -21,28 +20,35 @@ const INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// Time after which the list is evaluated although nothing was stored, because deadlines pass and links fail.
 const INTERVAL_MAX: Duration = Duration::from_secs(5);
 
-/// Returns whether `item` needs its own message. The sink already sends the events for the other kinds.
-fn is_mailed(item: &AttentionItem) -> bool {
+/// Returns whether `item` needs its own message, given the items that were open before.
+///
+/// The sink already sends the events for new alerts, severities and statuses.
+fn is_mailed(item: &AttentionItem, earlier: &[AttentionItem]) -> bool {
+    let mut of_alert = earlier.iter().filter(|it| it.alert == item.alert && it.kind == item.kind);
     match item.kind {
-        AttentionKind::New | AttentionKind::SeverityRaised | AttentionKind::Ended => false,
-        AttentionKind::Question | AttentionKind::Assistance => true,
-        _ => item.class != Class::Bulk,
+        // The instruction was changed before anyone here acknowledged the alert. Its tag ends the key.
+        AttentionKind::New => {
+            !item.status.is_terminal() && of_alert.any(|it| it.key.rsplit('.').next() != item.key.rsplit('.').next())
+        }
+        AttentionKind::SeverityRaised | AttentionKind::Ended | AttentionKind::Reopened => false,
+        AttentionKind::Question | AttentionKind::Assistance => of_alert.all(|it| it.key != item.key),
+        _ => item.class != Class::Bulk && of_alert.all(|it| it.key != item.key),
     }
 }
 
 impl NodeService {
     pub(super) async fn mail_attention(&self, mut sink: Sink, filter: Filter, clearance: Tlp) -> Infallible {
-        let (mut stored, mut sent) = (self.inner.shared.durable.subscribe(), BTreeSet::new());
-        let id = |item: &AttentionItem| (item.alert, item.key.clone());
+        let (mut stored, mut sent) = (self.inner.shared.durable.subscribe(), Vec::new());
         loop {
             sleep(INTERVAL_MIN).await;
             // A failed read is logged where it occurs.
             if let Ok(attention) = self.attention_list(clearance, Some(filter.clone())).await {
-                let open = BTreeSet::from_iter(attention.items.iter().map(id));
-                let new =
-                    Vec::from_iter(attention.items.into_iter().filter(|it| is_mailed(it) && !sent.contains(&id(it))));
+                let mut new = Vec::from_iter(attention.items.iter().filter(|item| is_mailed(item, &sent)).cloned());
+                for item in new.iter_mut().filter(|item| item.kind == AttentionKind::New) {
+                    item.kind = AttentionKind::InstructionChanged;
+                }
                 match sink.send_attention(&new).await {
-                    Ok(()) => sent = open,
+                    Ok(()) => sent = attention.items,
                     Err(error) => {
                         tracing::warn!(error, "failed to mail attention items; retrying");
                         sleep(INTERVAL_MAX * 6).await;

@@ -318,7 +318,7 @@ impl MemberFrontiers {
                 // The member responded to a less severe version and has not received the update.
                 Some(response) if response.is_outdated && lacking.contains(&member) => AlertProgress::Missing,
                 Some(response) if response.is_seen || response.is_acknowledged => AlertProgress::Seen,
-                None if lacking.contains(&member) => AlertProgress::Missing,
+                _ if lacking.contains(&member) => AlertProgress::Missing,
                 _ => AlertProgress::Received,
             };
             let (assessment, at) =

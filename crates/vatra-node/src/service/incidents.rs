@@ -25,8 +25,8 @@ use super::{Inner, NodeService, api_error, call_options, search};
 use crate::core::Upload;
 use crate::core::local::{LocalError, LocalOp};
 
-/// Maximum number of alerts that are listed because they link to an alert.
-const INCOMING_LINKS_MAX: usize = 200;
+/// Maximum number of one member's alerts that are listed because they link to an alert.
+const INCOMING_LINKS_MAX: usize = 50;
 
 impl IncidentService for NodeService {
     async fn attention(&self, clearance: Tlp) -> Result<Attention, ServiceError> {
@@ -129,8 +129,15 @@ fn related(inner: &Inner, snapshot: &Snapshot, alert: &AlertView, clearance: Tlp
     let found = search::evaluate(inner, &query, true)?;
     let incoming = {
         let listing = inner.shared.listing.read();
-        let rows = listing.created_at_each(&found.created).filter(|row| row.summary.tlp <= clearance);
-        Vec::from_iter(rows.map(|row| row.record).take(INCOMING_LINKS_MAX))
+        let mut counts = BTreeMap::<MemberCode, usize>::new();
+        let rows = listing.created_at_each(&found.created).filter(|row| {
+            row.summary.tlp <= clearance && row.withheld_by.is_none() && {
+                let count = counts.entry(row.summary.owner).or_default();
+                *count += 1;
+                *count <= INCOMING_LINKS_MAX
+            }
+        });
+        Vec::from_iter(rows.map(|row| row.record))
     };
     let mut items: Vec<RelatedAlert> = Vec::new();
     for id in alert.supersedes.iter().chain(&alert.related).copied().chain(incoming) {

@@ -7,7 +7,7 @@ use vatra_api_types::{ExerciseStatus, IfMatch, Receipt, ServiceError, ServiceErr
 use vatra_model::change::{Create, IdSource, Source as ChangeSource, record_id};
 use vatra_model::draft::AlertCreates;
 use vatra_model::schema::enums::Tlp;
-use vatra_model::{Audience, MemberCode, RecordId};
+use vatra_model::{Audience, MemberCode, RecordId, RecordKind};
 
 use super::audiences::check_clearance;
 use super::labels::LabelAudit;
@@ -17,7 +17,7 @@ use crate::runtime::mailbox::{Source, Urgency};
 
 /// State that the alerts of one call share.
 #[derive(Default)]
-struct CallCache {
+pub(super) struct CallCache {
     exercises: Option<Vec<ExerciseStatus>>,
     /// The label that each record has after the earlier operations of the call.
     labels: BTreeMap<RecordId, Tlp>,
@@ -107,10 +107,10 @@ impl NodeService {
         Ok((op, label_audit))
     }
 
-    /// Rejects a new alert that would publish an active sealed alert's item to more readers or under a lower label.
+    /// Rejects a new record that would publish an active sealed record's item to more readers or under a lower label.
     ///
     /// A record's ID depends on its audience, so such an import would create a second alert instead of an update.
-    fn check_not_widened(
+    pub(super) fn check_not_widened(
         &self,
         caller: &Caller,
         create: &Create,
@@ -141,6 +141,14 @@ impl NodeService {
             let (record, label) = (row.record, row.summary.tlp);
             if (is_wider || tlp < label) && !row.summary.status.is_terminal() && label <= caller.clearance() {
                 self.audit(AuditEvent::label_change(caller, record, label, tlp, "forbidden"));
+                if kind == RecordKind::Contact {
+                    let detail = format!(
+                        "contact {record} has this external id with tlp {label} and the audience {}",
+                        audience.codes().join(", ")
+                    );
+                    let error = ServiceError::new(ServiceErrorKind::NotCleared, detail).with_field("audience");
+                    return Err(error.with_remedy("use the same label and audience, or remove that contact first"));
+                }
                 let detail = format!(
                     "alert {record} has this external id with tlp {label} and the audience {}; only readdressing can add \
                      readers or lower the label",

@@ -63,11 +63,13 @@ pub(super) fn views(inner: &Inner, clearance: Tlp, owner: Option<MemberCode>) ->
 }
 impl ContactService for NodeService {
     async fn create_contact(&self, caller: &Caller, mut contact: NewContact) -> Result<Receipt, ServiceError> {
-        check_clearance(caller, Some(&contact.draft.tlp.unwrap_or(Tlp::Green)))?;
+        let tlp = contact.draft.tlp.unwrap_or(Tlp::Green);
+        check_clearance(caller, Some(&tlp))?;
         self.resolve_audience(caller, &mut contact.draft.audience)?;
         let class = contact.draft.class();
         let nonce = nonce(contact.nonce)?;
         let create = contact.draft.into_create(self.inner.member, nonce)?;
+        self.check_not_widened(caller, &create, tlp, &mut Default::default())?;
         let options = call_options(caller, IfMatch::default());
         self.call_one(LocalOp::Create { create: Box::new(create), parts: Vec::new(), class }, options).await
     }

@@ -3,6 +3,7 @@
 //! The key of an item is `topic=value`. Clearing an item stores that value under the topic in the member's response, so the
 //! item returns only when its value changes.
 
+use std::cell::LazyCell;
 use std::time::Duration;
 
 use sha2::{Digest as _, Sha256};
@@ -12,6 +13,7 @@ use vatra_model::schema::enums::{AlertKind, AlertStatus, Assistance, Severity};
 use vatra_model::view::{AlertView, ResponseView};
 use vatra_model::{Class, MemberCode, WallMs};
 
+use super::history::{History, Write};
 use crate::config::AttentionConfig;
 
 /// Maximum number of one member's open questions that are listed per alert. Earlier ones appear as these are cleared.
@@ -29,6 +31,8 @@ pub(super) struct Rules<'a> {
     pub(super) own: MemberCode,
     /// The local time at which this node stored the alert.
     pub(super) received_at: WallMs,
+    /// Most alerts are evaluated without their history.
+    pub(super) history: LazyCell<History, &'a dyn Fn() -> History>,
 }
 
 /// Returns whether another member's alert is listed until it is acknowledged or cleared.
@@ -37,44 +41,90 @@ pub(super) fn is_announced(class: Class, kind: AlertKind) -> bool {
 }
 
 impl Rules<'_> {
-    /// Returns the items about another member's changes to the alert.
-    ///
-    /// `earlier_instruction` finds the text that had a given tag.
-    pub(super) fn changes(&self, earlier_instruction: impl FnOnce(&str) -> Option<String>) -> Vec<AttentionItem> {
-        let (alert, tag) = (self.alert, self.alert.instruction_tag());
-        if alert.owner == self.own {
+    /// Returns the items about other members' changes to the alert.
+    pub(super) fn changes(&self) -> Vec<AttentionItem> {
+        let alert = self.alert;
+        if alert.writers == [self.own] {
             return Vec::new();
         }
-        let Some((severity, instruction)) = self.last_seen() else {
-            let key = format!("new={}.{}.{tag}", alert.severity, alert.status);
-            let item = AttentionItem { at: self.received_at, ..self.item(AttentionKind::New, key, None) };
+        let acknowledged = self.response().filter(|it| it.acknowledged.is_some());
+        if alert.owner != self.own && acknowledged.is_none() && self.cleared("new").is_none() {
+            let key = format!("new={}.{}.{}", alert.severity, alert.status, alert.instruction_tag());
+            let text = alert.instruction.as_deref().map(truncated);
+            let item = AttentionItem { at: self.received_at, text, ..self.item(AttentionKind::New, key, None) };
             return Vec::from_iter(is_announced(alert.class, alert.kind).then_some(item));
-        };
-        let own = self.response();
-        let acknowledged = own.filter(|it| it.acknowledged.is_some()).and_then(|it| it.answered.as_ref());
-        if acknowledged.is_some_and(|it| it.version == alert.version_tag()) && alert.end_reason.is_none() {
+        }
+        let answered = acknowledged.and_then(|it| it.answered.as_ref());
+        if answered.is_some_and(|it| it.version == alert.version_tag()) && alert.end_reason.is_none() {
             return Vec::new();
         }
-        if alert.status.is_terminal() {
-            let status = alert.status.as_str();
-            let is_known = self.cleared("ended") == Some(status) || self.cleared_as_new(1) == Some(status);
-            let item = self.item(AttentionKind::Ended, format!("ended={status}"), None);
-            return Vec::from_iter((!is_known).then(|| AttentionItem { text: self.reason_for_ending(), ..item }));
-        }
-        let mut items = Vec::new();
-        if alert.severity > severity {
-            let item = self.item(AttentionKind::SeverityRaised, format!("severity={}", alert.severity), None);
-            items.push(AttentionItem { previous_severity: Some(severity), ..item });
-        }
-        if instruction != tag {
-            let earlier = earlier_instruction(instruction).unwrap_or_default();
-            items.push(AttentionItem {
-                text: alert.instruction.as_deref().map(truncated),
-                diff: word_diff(&earlier, alert.instruction.as_deref().unwrap_or_default()),
-                ..self.item(AttentionKind::InstructionChanged, format!("instruction={tag}"), None)
-            });
+        let mut items = Vec::from_iter(self.status_change());
+        if !alert.status.is_terminal() {
+            items.extend(self.raised_severity(answered.map(|it| it.severity.as_str())));
+            items.extend(self.changed_instruction(answered.map(|it| it.instruction.as_str())));
         }
         items
+    }
+
+    fn status_change(&self) -> Option<AttentionItem> {
+        let (alert, status) = (self.alert, self.alert.status.as_str());
+        let known = self.cleared_part("ended", 0).or(self.cleared_part("new", 1)).unwrap_or("active");
+        if !alert.status.is_terminal() {
+            let is_reopened = known != "active" || (alert.cancel_disputed && self.cleared("ended").is_none());
+            return is_reopened.then(|| self.item(AttentionKind::Reopened, format!("ended={status}"), None));
+        }
+        let last = self.history.changes("status", None).pop().filter(|it| it.text.as_deref() == Some(status));
+        let is_known = known == status || last.is_some_and(|it| it.member == self.own);
+        let item = self.item(AttentionKind::Ended, format!("ended={status}"), None);
+        (!is_known).then(|| AttentionItem { text: self.reason_for_ending(), ..item })
+    }
+
+    fn raised_severity(&self, acknowledged: Option<&str>) -> Option<AttentionItem> {
+        let (writes, current) = (self.history.changes("severity", None), self.alert.severity);
+        let (seen, seen_at) = self.last_seen("severity", acknowledged.or(self.cleared_part("new", 0)), str::to_owned);
+        let earlier = writes.iter().rev().nth(1).filter(|_| self.is_unseen(&writes, seen_at));
+        let earlier = earlier.and_then(|it| Severity::find(it.text.as_ref()?));
+        let previous = Severity::find(&seen).into_iter().chain(earlier).find(|severity| *severity < current)?;
+        let item = self.item_for(AttentionKind::SeverityRaised, format!("severity={current}"), writes.last()?);
+        Some(AttentionItem { previous_severity: Some(previous), ..item })
+    }
+
+    fn changed_instruction(&self, acknowledged: Option<&str>) -> Option<AttentionItem> {
+        let (writes, tag) = (self.history.changes("instruction", None), self.alert.instruction_tag());
+        let (seen, seen_at) =
+            self.last_seen("instruction", acknowledged.or(self.cleared_part("new", 2)), AlertView::tag_of);
+        let earlier = if seen != tag {
+            writes.iter().filter_map(|it| it.text.as_deref()).find(|text| AlertView::tag_of(text) == seen)
+        } else if self.is_unseen(&writes, seen_at) {
+            // The instruction was changed and then restored. Someone may have acted on the version in between.
+            writes.iter().rev().nth(1)?.text.as_deref()
+        } else {
+            return None;
+        };
+        let current = self.alert.instruction.as_deref();
+        Some(AttentionItem {
+            text: current.map(truncated),
+            diff: word_diff(earlier.unwrap_or_default(), current.unwrap_or_default()),
+            ..self.item_for(AttentionKind::InstructionChanged, format!("instruction={tag}"), writes.last()?)
+        })
+    }
+
+    /// Returns the value of `field` that we last wrote, cleared or else `acknowledged`, and the order of that event.
+    ///
+    /// `tag` converts a written value to the form in which values are cleared.
+    fn last_seen(&self, field: &str, acknowledged: Option<&str>, tag: impl Fn(&str) -> String) -> (String, usize) {
+        let last = self.history.last_by(self.own, &[field, &format!("cleared:{field}"), "cleared:new", "acknowledged"]);
+        let value = match last.filter(|it| it.field == field) {
+            Some(write) => write.text.as_deref().map(tag).unwrap_or_default(),
+            None => self.cleared_part(field, 0).or(acknowledged).unwrap_or_default().to_owned(),
+        };
+        (value, last.map_or(0, |it| it.order))
+    }
+
+    fn is_unseen(&self, writes: &[&Write], seen_at: usize) -> bool {
+        // A write from a clock that is far ahead stays last in the history, so also compare its id.
+        let is_cleared = |last: &Write| self.cleared_part(&last.field, 1) == Some(&last.id);
+        writes.last().is_some_and(|last| last.order > seen_at && last.member != self.own && !is_cleared(last))
     }
 
     /// Returns the questions and assistance requests that other members address to us.
@@ -84,21 +134,19 @@ impl Rules<'_> {
             // A request on one's own alert goes to all its readers.
             let is_for_us = self.alert.writers.contains(&self.own) || member == self.alert.owner;
             if is_for_us && response.assistance == Some(Assistance::Requested) {
-                let text = response.assistance_text.as_deref();
-                let key =
-                    format!("assistance:{member}={}", hex::encode(&Sha256::digest(text.unwrap_or_default())[..8]));
+                let last = self.last_change(["assistance", "assistance_text"], Some(member));
+                let key = format!("assistance:{member}={}", last.map_or("", |it| &it.id));
+                let (at, text) = (last.map_or(response.modified_at, |it| it.at), response.assistance_text.as_deref());
                 let item = self.open_item(AttentionKind::Assistance, key, member);
-                items.extend(item.map(|item| AttentionItem {
-                    at: response.modified_at,
-                    text: text.map(truncated),
-                    ..item
-                }));
+                items.extend(item.map(|item| AttentionItem { at, text: text.map(truncated), ..item }));
             }
             let mut questions = Vec::from_iter(response.comments.iter().filter(|comment| comment.to == Some(self.own)));
             questions.sort_by_key(|comment| std::cmp::Reverse((comment.number, comment.at)));
             let open = questions.into_iter().filter_map(|comment| {
-                let item =
-                    self.open_item(AttentionKind::Question, format!("question:{member}:{}=", comment.id), member)?;
+                // With the hash, a question returns to the list if a modified node replaces its text.
+                let key =
+                    format!("question:{member}:{}={}", comment.id, hex::encode(&Sha256::digest(&comment.text)[..8]));
+                let item = self.open_item(AttentionKind::Question, key, member)?;
                 Some(AttentionItem { at: comment.at, text: Some(truncated(&comment.text)), ..item })
             });
             items.extend(open.take(QUESTIONS_MAX));
@@ -112,11 +160,10 @@ impl Rules<'_> {
         let is_awaited = alert.owner == self.own && alert.status == AlertStatus::Active;
         let Some(deadline_ms) = config.deadline_ms(alert.class).filter(|_| is_awaited) else { return Vec::new() };
         let item = |&member: &MemberCode| {
-            let since = match alert.responses.get(&member).filter(|it| it.acknowledged.is_some()) {
-                Some(response) if response.outdated => alert.modified_at.to_ms(),
-                Some(_) => return None,
-                None => alert.issued_at,
-            };
+            if alert.responses.get(&member).is_some_and(|it| it.acknowledged.is_some() && !it.outdated) {
+                return None;
+            }
+            let since = self.last_change(["severity", "class"], None).map_or(alert.issued_at, |it| it.at);
             let item =
                 self.open_item(AttentionKind::Overdue, format!("overdue:{member}={}", alert.severity), member)?;
             Some(AttentionItem { at: since.plus(deadline_ms), ..item })
@@ -145,21 +192,18 @@ impl Rules<'_> {
         self.response()?.cleared.get(topic).map(String::as_str)
     }
 
-    /// Returns the severity (0), status (1) or instruction tag (2) that the alert had when it was cleared as new.
-    fn cleared_as_new(&self, index: usize) -> Option<&str> {
-        self.cleared("new")?.split('.').nth(index)
+    /// Returns one of the dot-separated parts of a cleared value. Those of `new` are the severity, status and instruction.
+    fn cleared_part(&self, topic: &str, index: usize) -> Option<&str> {
+        self.cleared(topic)?.split('.').nth(index)
     }
 
-    /// Returns the severity and the instruction tag that this member has last acknowledged or cleared.
-    fn last_seen(&self) -> Option<(Severity, &str)> {
-        let response = self.response()?;
-        let (severity, instruction) = match (&response.acknowledged, &response.answered) {
-            (Some(_), Some(answered)) => (answered.severity, answered.instruction.as_str()),
-            (Some(_), None) => (self.alert.severity, ""),
-            (None, _) => (Severity::find(self.cleared_as_new(0)?)?, self.cleared_as_new(2)?),
-        };
-        let severity = self.cleared("severity").and_then(Severity::find).map_or(severity, |it| it.max(severity));
-        Some((severity, self.cleared("instruction").unwrap_or(instruction)))
+    fn last_change(&self, fields: [&str; 2], member: Option<MemberCode>) -> Option<&Write> {
+        fields.into_iter().filter_map(|field| self.history.changes(field, member).pop()).max_by_key(|it| it.order)
+    }
+
+    /// Returns an item about `write`, whose id completes the key.
+    fn item_for(&self, kind: AttentionKind, key: String, write: &Write) -> AttentionItem {
+        AttentionItem { at: write.at, ..self.item(kind, format!("{key}.{}", write.id), None) }
     }
 
     /// Returns the last timeline entry if it was written together with the ending.

@@ -14,7 +14,7 @@ use vatra_projection::listing::{ListRow, Listing};
 use vatra_projection::views::Views;
 use vatra_store::Snapshot;
 
-use super::{PageItem, Rows, load_item};
+use super::{PageItem, Rows, load_item, urgency};
 
 /// Maximum number of other alerts that a grouped row lists.
 const OTHERS_MAX: usize = 64;
@@ -38,7 +38,7 @@ impl SeenItems {
     }
 }
 
-/// Groups the rows of a page if the query requests it. Each item is represented by its most severe active alert, and
+/// Groups the rows of a page if the query requests it. Each item is represented by its most urgent active alert, and
 /// the others are listed under `same_item`.
 pub(super) fn group_items(
     rows: &Rows<'_>,
@@ -85,7 +85,7 @@ fn group_row(
     let matching =
         group.iter().rev().filter(|row| rows.includes(row) && query.matches_summary(row.record, &row.summary));
     let is_active = |row: &ListRow| row.summary.status == AlertStatus::Active && !row.summary.is_expired;
-    let representative = matching.max_by_key(|row| (is_active(row), row.summary.severity));
+    let representative = matching.max_by_key(|row| (is_active(row), urgency(&row.summary)));
     if let Some(representative) = representative.filter(|representative| representative.record != item.list_item.record)
         && let Some(more_severe) = load_item(views, snapshot, representative, query)?
         && query.filter.matches_view(&more_severe.view.json)

@@ -4,7 +4,8 @@ use std::path::PathBuf;
 
 use clap::Args;
 use serde_json::{Map, Value, json};
-use vatra_api_types::routes::RespondToAlert;
+use vatra_api_types::routes::{ReadAlert, RespondToAlert};
+use vatra_api_types::{AlertDetail, IfMatch};
 use vatra_model::RecordPrefix;
 use vatra_model::draft::ResponseDraft;
 use vatra_model::schema::enums::{Agreement, Assessment, Assistance, Outlook, Sector};
@@ -13,7 +14,7 @@ use super::print_receipt;
 use crate::cli::exit::Exit;
 use crate::cli::fields::{enum_parser, insert, json_object, url_or_object};
 use crate::cli::input;
-use crate::cli::print::Printer;
+use crate::cli::print::{self, Printer};
 use crate::cli::target::Target;
 
 #[derive(Debug, Args)]
@@ -77,7 +78,19 @@ pub(crate) fn run(args: &RespondArgs, target: &Target, out: &mut Printer) -> any
     let api = target.connect()?;
     let id = api.alert_id(args.id)?;
     let body = input::parse_draft(patch, ResponseDraft::from_json)?;
-    print_receipt(&api.call(RespondToAlert { id, body })?, &format!("responded to {id}"), out)
+    let acknowledges = body.acknowledged.as_new().is_some();
+    let receipt = api.call(RespondToAlert { id, if_match: IfMatch::default(), body })?;
+    // The alert may have changed since the operator read it, so show what has been acknowledged.
+    if let Some(Ok(AlertDetail { alert, .. })) = (acknowledges && !out.is_json()).then(|| api.call(ReadAlert { id })) {
+        let instruction = alert.instruction.as_deref().map(|text| format!("; instruction: {}", print::sanitize(text)));
+        print::note(&format!(
+            "the alert is {} and {}{}",
+            alert.severity,
+            alert.status,
+            instruction.unwrap_or_default()
+        ));
+    }
+    print_receipt(&receipt, &format!("responded to {id}"), out)
 }
 
 fn build_patch(args: &RespondArgs) -> anyhow::Result<Map<String, Value>> {

@@ -241,7 +241,7 @@ impl Player<'_> {
         ] {
             match after {
                 Some(after) if after <= elapsed => {
-                    self.api.call(RespondToAlert { id: alert.id, body })?;
+                    self.api.call(RespondToAlert { id: alert.id, if_match: Default::default(), body })?;
                     self.report(state, step, &format!("{stage:?}").to_lowercase())?;
                 }
                 later => is_done &= later.is_none(),
