@@ -169,8 +169,8 @@ def quiet_hours_suppress_only_non_flash_alerts(ua, lt):
     ua.run("""window.shown = [];
         window.Notification = class { static permission = 'granted'; constructor(title, { body }) { shown.push(body); } };""")
     ua.find("header button", "larm").click()
-    for kind in ("flash", "other"):
-        ua.find("dialog label.check", f"Show a notification for {kind} alerts").click()
+    for kind in ("items that need attention", "routine alerts"):
+        ua.find("dialog label.check", f"a notification for {kind}").click()
 
     def set_quiet_hours(first, last):
         """Sets the quiet hours. Both arguments are offsets from now, in hours."""
@@ -197,6 +197,7 @@ def quiet_hours_suppress_only_non_flash_alerts(ua, lt):
     set_quiet_hours(2, 3)
     assert notified_titles("Slow web", "Port closed") == ["Slow web", "Port closed"]
     raised = lt.publish("Slow radio", severity="minor")
+    ua.until("the first notification", lambda: "Slow radio" in ua.run("return shown"))
     lt.call("PATCH", f"/alerts/{raised}", {"severity": "extreme"})
     ua.until("a second notification after the severity was raised", lambda: ua.run("return shown").count("Slow radio") == 2)
     ua.press(Keys.ESCAPE)
@@ -280,7 +281,9 @@ def exercise_alerts_are_kept_separate(ua, lt):
     ua.go("#/board")
     ua.until("its row", lambda: ua.press("n") or "EXERCISE Simulated" in ua.run("return document.body.textContent"))
     assert not ua.run("return document.querySelector('tr.exercise ~ tr[data-id]:not(.exercise)')")
-    assert not ua.run("return import('/js/state.js').then(state => state.unacknowledgedFlashAlerts().some(alert => alert.exercise))")
+    # The list is fetched after the exercise alert has arrived, because it contains a later alert.
+    lt.publish("Real blackout")
+    assert "Simulated" not in ua.find(".attention", "Real blackout").text
 
 
 def indicators_from_paste_to_search(ua, lt):
@@ -365,13 +368,6 @@ def incident_on_a_phone(ua, lt):
     def contact(name, number, **fields):
         return lt.call("POST", "/contacts", {"name": name, "tlp": "green", "phones": [{"number": number}], **fields})["id"]
 
-    def expect_no_overflow(view):
-        overflow = ua.run(
-            "return [...document.querySelectorAll('html, main, .scroll, dialog[open]')]"
-            ".map(e => Math.max(0, e.getBoundingClientRect().left + e.scrollWidth - innerWidth, e.scrollWidth - e.clientWidth))"
-        )
-        assert not any(overflow), f"{view} is wider than the screen: {overflow}"
-
     period = {"from": "2020-01-01T00:00:00Z", "to": "2099-01-01T00:00:00Z"}
     people = {"primary": "+370 555 0110", "backup": "+370 555 0111"}
     shifts = [{"id": duty, "duty": duty, "person": contact(duty, number), **period} for duty, number in people.items()]
@@ -379,30 +375,30 @@ def incident_on_a_phone(ua, lt):
     body = "203.0.113[.]10\n203.0.113[.]11\n\n**Do not** open <img src=x>\n\n" + "QUJD" * 80
     alert = lt.publish("Web shell", instruction="1. Block it.\n2. Report it.", body=body, onset="2021-08-03T00:00:00Z")
 
-    ua.command("Emulation.setDeviceMetricsOverride", width=390, height=844, deviceScaleFactor=1, mobile=False)
+    ua.resize(390, 844)
     ua.go("#/roster")
     numbers = "return [...document.querySelectorAll('[data-member=LT] a')].map(link => link.href)"
     ua.until("three numbers in calling order", lambda: ua.run(numbers) == [f"tel:+370555{n}" for n in ("0110", "0100", "0111")])
-    expect_no_overflow("the roster")
+    ua.check_width("the roster")
     ua.until("the alert", lambda: any(item["id"] == alert for item in ua.call("GET", "/alerts")["items"]))
     ua.go("#/board")
     ua.find("tr[data-id]")
-    expect_no_overflow("the board")
+    ua.check_width("the board")
     ua.go(f"#/alert/{alert}")
     ua.find(".todo ol li:nth-child(2)", "Report it.")
     ua.find(".prose", "203.0.113[.]10\n203.0.113[.]11\nDo not open <img src=x>")
     ua.find("main", "3 Aug 2021")
-    expect_no_overflow("the alert")
+    ua.check_width("the alert")
     ua.check_accessibility("an alert on a phone")
 
     # The A key of a Ukrainian layout. Shortcuts do not apply while the search field has the focus.
     ua.run("document.activeElement.blur()")
     ua.command("Input.dispatchKeyEvent", type="keyDown", key="ф", code="KeyA")
     ua.find("dialog[open]")
-    expect_no_overflow("the response dialog")
+    ua.check_width("the response dialog")
     ua.find("dialog .choices button").click()
     ua.gone("dialog[open]")
-    ua.command("Emulation.setDeviceMetricsOverride", width=1366, height=768, deviceScaleFactor=1, mobile=False)
+    ua.resize(1366, 768)
 
 
 def shortcuts_ignore_a_hidden_row(ua):
@@ -445,10 +441,7 @@ try:
     shortcuts_ignore_a_hidden_row(ua)
     every_view_is_accessible(ua)
     for desk in (ua, lt):
-        # Fail on script errors, missing messages and CSP violations. Ignore the browser's own log of 4xx responses.
-        logged = [entry["message"] for entry in desk.browser.get_log("browser") if entry["level"] == "SEVERE"]
-        errors = [message for message in logged if "Failed to load resource" not in message]
-        assert not errors, errors
+        desk.check_log()
     cross_origin_page_cannot_read_or_write(ua)
 finally:
     ua.browser.quit()

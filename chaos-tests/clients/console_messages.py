@@ -7,6 +7,7 @@ Verifies that:
 - each call passes exactly the placeholders of its message, and all plural forms of a message agree;
 - messages with <b> tags are formatted with `rich`, not `t`;
 - every enum value in enums.js has a label;
+- every translation has the same keys, placeholders and tags, and all plural forms of its language;
 - no capitalised text is hard-coded in a quoted string outside the catalogue.
 
 Prints one line per problem and exits with status 1 if there are any.
@@ -17,24 +18,30 @@ import sys
 from pathlib import Path
 
 DEFAULT_DIRECTORY = Path(__file__).resolve().parents[2] / "crates/vatra-api/console/js"
-PLURAL_CATEGORIES = {"zero", "one", "two", "few", "many", "other"}
+# The CLDR plural categories of each catalogue's language.
+CATALOGUES = {"messages.js": {"one", "other"}, "messages-uk.js": {"one", "few", "many", "other"}}
 # The label group for each list in enums.js.
 ENUM_GROUPS = {
     "ACTIONS": "action",
     "ASSESSMENTS": "memberStatus",
     "ASSISTANCE": "assistance",
     "CERTAINTIES": "certainty",
+    "CLASSES": "class",
+    "CONTACT_ROLES": "contactRole",
     "KINDS": "kind",
     "OUTLOOKS": "outlook",
+    "PHONE_USAGES": "phoneUsage",
     "ROLES": "role",
     "SECTORS": "sector",
     "SEVERITIES": "severity",
+    "SHIFT_DUTIES": "shiftDuty",
     "SIGHTING_KINDS": "sightingKind",
+    "STATUSES": "alertStatus",
     "TLP_LEVELS": "tlpDescription",
     "URGENCIES": "urgency",
 }
 # Capitalised literals that are not translated: key names, HTTP headers and a browser API.
-UNTRANSLATED = {"Ctrl Enter", "Enter", "Esc", "Escape", "Slash", "Content-Type", "Idempotency-Key", "If-Match", "Notification"}
+UNTRANSLATED = {"Ctrl Enter", "Enter", "Esc", "Escape", "Slash", "Authorization", "Content-Type", "Idempotency-Key", "If-Match", "Notification"}
 
 # The formatter uses double quotes for a string that contains an apostrophe.
 STRING = r"""(?:'(?:[^'\\\n]|\\.)*'|"(?:[^"\\\n]|\\.)*")"""
@@ -48,17 +55,17 @@ def read_source(path):
     return re.sub(pattern, lambda m: m[1] or "\n" * m[0].count("\n"), path.read_text(encoding="utf-8"), flags=re.S)
 
 
-def parse_catalogue(source, problems):
+def parse_catalogue(path, problems):
     """Returns {key: {plural category: text}}. A message without plural forms has the single category None."""
-    body = source.partition("MESSAGES = {")[2].rpartition("};")[0].rstrip()
+    body = read_source(path).partition("MESSAGES = {")[2].rpartition("};")[0].rstrip()
     catalogue, position = {}, 0
     while position < len(body):
         entry = ENTRY.match(body, position)
         if not entry:
-            sys.exit(f"messages.js: expected a plain message at: {body[position:].strip()[:60]}")
+            sys.exit(f"{path.name}: expected a plain message at: {body[position:].strip()[:60]}")
         key, value, position = entry[1][1:-1], entry[2], entry.end()
         if key in catalogue:
-            problems.append(f"messages.js: duplicate key {key}")
+            problems.append(f"{path.name}: duplicate key {key}")
         catalogue[key] = dict(re.findall(FORM, value)) if value.startswith("{") else {None: value}
     return catalogue
 
@@ -68,14 +75,26 @@ def placeholders(forms):
     return [set(re.findall(r"\{(\w+)\}", text)) | ({"count"} if form else set()) for form, text in forms.items()]
 
 
-def check_message(key, forms):
-    if None not in forms and ("other" not in forms or not forms.keys() <= PLURAL_CATEGORIES):
-        yield f"messages.js: {key} needs CLDR plural categories, including `other`"
+def check_message(name, key, forms):
+    if None not in forms and forms.keys() != CATALOGUES[name]:
+        yield f"{name}: {key} needs the plural forms {sorted(CATALOGUES[name])}"
     first, *others = placeholders(forms)
     if any(names != first for names in others):
-        yield f"messages.js: the plural forms of {key} have different placeholders"
+        yield f"{name}: the plural forms of {key} have different placeholders"
     if any(not re.fullmatch(r"(?:[^<]|<b>[^<]*</b>)*", text) for text in forms.values()):
-        yield f"messages.js: {key} has unbalanced or unsupported tags"
+        yield f"{name}: {key} has unbalanced or unsupported tags"
+
+
+def check_translation(name, translation, catalogue):
+    yield from (f"{name}: missing key {key}" for key in catalogue if key not in translation)
+    for key, forms in translation.items():
+        if key not in catalogue:
+            yield f"{name}: unknown key {key}"
+            continue
+        if placeholders(forms)[0] != placeholders(catalogue[key])[0]:
+            yield f"{name}: {key} must have the placeholders {sorted(placeholders(catalogue[key])[0])}"
+        if {"<b>" in text for text in forms.values()} != {"<b>" in text for text in catalogue[key].values()}:
+            yield f"{name}: {key} must have bold text if and only if the English message has"
 
 
 def parameter_names(rest):
@@ -139,11 +158,14 @@ def check_enums(source, catalogue):
 def main():
     directory = Path(sys.argv[1]) if len(sys.argv) > 1 else DEFAULT_DIRECTORY
     problems, used = [], set()
-    catalogue = parse_catalogue(read_source(directory / "messages.js"), problems)
-    for key, forms in catalogue.items():
-        problems += check_message(key, forms)
+    catalogues = {name: parse_catalogue(directory / name, problems) for name in CATALOGUES}
+    catalogue = catalogues["messages.js"]
+    for name, messages in catalogues.items():
+        problems += check_translation(name, messages, catalogue)
+        for key, forms in messages.items():
+            problems += check_message(name, key, forms)
     for path in sorted(directory.glob("*.js")):
-        if path.name != "messages.js":
+        if path.name not in CATALOGUES:
             problems += check_source(path.name, read_source(path), catalogue, used)
     problems += check_enums(read_source(directory / "enums.js"), catalogue)
     problems += [f"messages.js: unused key {key}" for key in catalogue if key not in used]

@@ -3,6 +3,7 @@
 import importlib.resources
 import json
 import time
+import urllib.error
 import urllib.request
 
 from selenium import webdriver
@@ -50,7 +51,7 @@ class Desk(Node):
             options.add_argument(argument)
         options.set_capability("goog:loggingPrefs", {"browser": "ALL"})
         self.browser = webdriver.Chrome(options=options, service=Service(chromedriver))
-        self.command("Emulation.setDeviceMetricsOverride", width=1366, height=768, deviceScaleFactor=1, mobile=False)
+        self.resize(1366, 768)
         self.command("Emulation.setEmulatedMedia", features=[{"name": "prefers-color-scheme", "value": theme}])
 
     def command(self, name, **parameters):
@@ -60,6 +61,7 @@ class Desk(Node):
         self.browser.get(f"{self.url}/")
         self.find("#token").send_keys(self.token, Keys.ENTER)
         self.find("tr[data-id]")
+        self.find(".attention[aria-busy=false]")
 
     def go(self, view):
         self.run("location.hash = arguments[0]", view)
@@ -74,7 +76,7 @@ class Desk(Node):
             try:
                 if found := condition():
                     return found
-            except WebDriverException:
+            except (WebDriverException, urllib.error.HTTPError):
                 pass
             time.sleep(0.03)
         raise AssertionError(f"{self.url}: timed out waiting for {description}. Page text:\n{self.run('return document.body.innerText')}")
@@ -84,6 +86,35 @@ class Desk(Node):
             f"{css} with {text!r}",
             lambda: next((found for found in self.browser.find_elements(By.CSS_SELECTOR, css) if text in found.text), None),
         )
+
+    def click(self, css, text=""):
+        """Clicks an element. Retries if a live update replaces it first."""
+        self.until(f"a click on {css} with {text!r}", lambda: self.find(css, text).click() or True)
+
+    def resize(self, width, height):
+        self.command("Emulation.setDeviceMetricsOverride", width=width, height=height, deviceScaleFactor=1, mobile=False)
+
+    def record_notifications(self):
+        """Turns notifications on, and collects their text in `window.shown` instead of showing them."""
+        self.run("""window.shown = [];
+            window.Notification = class {
+                static permission = 'granted';
+                constructor(title, { body }) { shown.push(`${title} / ${body}`); }
+            };
+            localStorage.setItem('vatra.notify', 'on');""")
+
+    def check_width(self, view):
+        overflow = self.run(
+            "return [...document.querySelectorAll('html, main, .scroll, .panel, dialog[open]')]"
+            ".map(e => Math.max(0, e.getBoundingClientRect().left + e.scrollWidth - innerWidth, e.scrollWidth - e.clientWidth))"
+        )
+        assert not any(overflow), f"{view} is wider than the screen: {overflow}"
+
+    def check_log(self):
+        """Fails on script errors, missing messages and CSP violations. Ignores the browser's own log of 4xx responses."""
+        logged = [entry["message"] for entry in self.browser.get_log("browser") if entry["level"] == "SEVERE"]
+        errors = [message for message in logged if "Failed to load resource" not in message]
+        assert not errors, errors
 
     def gone(self, css):
         self.until(f"removal of {css}", lambda: not self.browser.find_elements(By.CSS_SELECTOR, css))
@@ -98,7 +129,8 @@ class Desk(Node):
     def check_accessibility(self, view):
         """Runs the automated WCAG checks of axe-core on the current page."""
         # Inject axe-core through the DevTools protocol, because the Content Security Policy blocks other scripts.
-        self.command("Runtime.evaluate", expression=AXE)
+        if not self.run("return Boolean(window.axe)"):
+            self.command("Runtime.evaluate", expression=AXE)
         response = self.command(
             "Runtime.evaluate",
             expression="axe.run(document, {resultTypes: ['violations']}).then(found => JSON.stringify(found.violations))",

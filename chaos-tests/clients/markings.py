@@ -26,12 +26,7 @@ def expect_printed(view, content, label):
 
 
 def notifications_name_restricted_alerts_by_code():
-    ua.run("""window.shown = [];
-        window.Notification = class {
-            static permission = 'granted';
-            constructor(title, { body }) { shown.push(`${title} / ${body}`); }
-        };
-        localStorage.setItem('vatra.notify', 'on');""")
+    ua.record_notifications()
     lt.publish("Cable cut")
     red = lt.publish(SECRET, tlp="red", audience=["UA"])
     code = lt.call("GET", f"/alerts/{red}")["code"]

@@ -68,12 +68,15 @@ declare global {
 
   type Tlp = Api<'Tlp'>;
   type Contact = Api<'ContactView'>;
+  type AttentionItem = Api<'AttentionItem'>;
+  /** The fields that decide whether a record is restricted. */
+  type Labelled = { tlp?: Tlp | null; audience?: string[] | null; sealed?: boolean };
   type Marks = Record<string, Pick<Api<'BoardAlert'>['members'][string], 'mark'>>;
 
   /** An alert from the board, the event stream or `/alerts/{id}`. */
   type ReceivedAlert = Api<'AlertView'> &
-    Partial<Pick<Api<'BoardAlert'>, 'expired' | 'received_at'>> &
-    Pick<Api<'AlertDetail'>, 'conflict_writers'> & { members?: Marks; raised_at?: string };
+    Partial<Pick<Api<'BoardAlert'>, 'expired' | 'received_at' | 'same_item'>> &
+    Pick<Api<'AlertDetail'>, 'conflict_writers'> & { members?: Marks };
 
   /** An alert whose omitted collections have been filled in. */
   type Alert = ReceivedAlert & Required<Pick<ReceivedAlert, 'responses' | 'conflicts' | 'members'>>;
@@ -85,13 +88,18 @@ declare global {
 
   /** A batch of changes to the state. */
   interface Changes {
-    /** IDs of the alerts that changed. */
-    alerts: Set<string>;
+    /** The alerts that were created or changed, by ID. The value is null if the alert can no longer be read. */
+    alerts: Map<string, Alert | null>;
     /** IDs of new alerts. */
     arrived: Set<string>;
-    /** IDs of alerts that are not new but need an alarm. */
-    urgent: Set<string>;
+    /** Present if the attention list changed. Contains the IDs of the alerts whose rows depend on the list. */
+    attention?: Set<string>;
+    /** The attention items that need an alarm. */
+    addedItems: AttentionItem[];
+    isFirstAttention?: boolean;
+    /** Whether events may have been missed, so that views must fetch their data again. */
     isReloaded?: boolean;
+    isClaims?: boolean;
     isStatus?: boolean;
     isReach?: boolean;
     isCharter?: boolean;
@@ -121,15 +129,23 @@ declare global {
   }
 
   type Duty = ReturnType<typeof import('../console/js/state.js').onDuty>;
-  type AlertText = ReturnType<typeof import('../console/js/language.js').textOf>;
 
-  type SearchQuery = Record<'text' | 'sector' | 'owner', string>;
+  /** The title and body of an alert in the language to display. */
+  interface AlertText extends Pick<Api<'AlertView'>, 'title' | 'body' | 'lang'> {
+    isTranslated: boolean;
+    /** Whether the text is in none of the user's languages. */
+    isForeign: boolean;
+    /** The translation that would be shown if it were current. */
+    outdated?: Api<'Translation'> & { lang: string };
+  }
+
+  type FilterName = keyof ReturnType<typeof import('../console/js/filters.js').filterOptions>;
+  type BoardQuery = NonNullable<QueryOf<'GET', '/board'>>;
+  type SearchQuery = { text: string; scope: BoardQuery };
 
   interface SearchResult {
-    /** IDs of the matching alerts. */
-    ids: Set<string>;
-    /** The matching alerts that are no longer active, and therefore not in the client state. */
-    ended: Map<string, Alert>;
+    /** The matching alerts by ID. */
+    alerts: Map<string, Alert>;
     /** The values that were looked up. */
     values: string[];
     lookup: Api<'LookupResult'> | null;
@@ -145,7 +161,7 @@ declare global {
 
   /** The values of the publish form. A choice that has not been made is null. */
   type FormValues = Filled<'title' | 'kind' | 'sectors' | 'instruction' | 'body' | 'actions'> &
-    Filled<'countries' | 'vulnerabilities' | 'lang' | 'expires' | 'audience'> &
+    Filled<'countries' | 'vulnerabilities' | 'related' | 'lang' | 'expires' | 'audience'> &
     Choice<'severity' | 'tlp' | 'urgency' | 'certainty' | 'exercise'>;
 
   interface Draft {
@@ -173,6 +189,23 @@ declare global {
 
   // Views and the DOM
 
+  /** What a view is opened with. */
+  interface Route {
+    /** The record ID in the path, if it has one. */
+    id: string | undefined;
+    parameters: URLSearchParams;
+    /** The search field in the header. */
+    search: HTMLInputElement;
+  }
+
+  /** A file that is waiting to be attached, is being sent, or has failed. */
+  interface Upload {
+    alert: string;
+    file: File;
+    sentBytes: number;
+    error: string | null;
+  }
+
   interface View {
     title: string;
     tab: string;
@@ -193,17 +226,11 @@ declare global {
     respond(): void;
     end(action: 'resolve' | 'cancel'): void;
     readdress(): void;
+    translate(): void;
     keepActive(): void;
     assign(): void;
     unassign(): void;
     toggleOriginal(): void;
-  }
-
-  /** A row of a virtual table. The height is in rem. */
-  interface TableRow {
-    id: string;
-    height: number;
-    build(): HTMLElement;
   }
 
   type Child = Node | string | number | false | null | undefined | Child[];

@@ -1,21 +1,11 @@
-// The browser globals and the node data that the unit tests need. Import this module before the console's.
+// The node data that the unit tests need. Import this module before the console's.
 
+import { storage } from './globals.js';
 import state, { withDefaults } from '../../console/js/state.js';
 
 export const NOW = Date.parse('2026-03-04T12:00:00Z');
 export const minutesAgo = minutes => new Date(NOW - minutes * 60000).toISOString();
 
-const storage = new Map();
-const globals = {
-  document: { getElementById: () => ({}) },
-  navigator: { languages: ['lt-LT', 'en'] },
-  sessionStorage: {
-    getItem: key => storage.get(key) ?? null,
-    setItem: (key, value) => storage.set(key, value),
-    removeItem: key => storage.delete(key),
-  },
-};
-for (const [name, value] of Object.entries(globals)) Object.defineProperty(globalThis, name, { value });
 Date.now = () => NOW;
 
 /** Resets the state to an operator at UA, which has a link to LT, reaches PL through LT and cannot reach EE. */
@@ -26,6 +16,7 @@ export function signIn() {
     me: { name: 'desk', member: 'UA', role: 'operator', clearance: 'amber' },
     offlineSince: null,
     alerts: new Map(),
+    attention: null,
     contacts: new Map(),
     charter: {
       groups: { baltic: ['EE', 'LT'] },
@@ -56,6 +47,7 @@ export function addAlert(id, fields = {}) {
     title: 'Substation tripped',
     kind: 'outage',
     sectors: ['energy'],
+    status: 'active',
     severity: 'severe',
     class: 'flash',
     tlp: 'green',

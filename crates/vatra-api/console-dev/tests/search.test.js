@@ -33,13 +33,13 @@ test('a stale response is ignored, and a search is repeated while the index is b
   };
   const search = liveSearch(() => {});
   const [older, newer] = ['old', 'new'].map(text => {
-    search.setQuery({ text });
+    search.setQuery({ text, scope: { status: 'active,resolved' } });
     context.mock.timers.tick(200);
     return pending.splice(0);
   });
   await respond(newer, 'new', true);
   await respond(older, 'old', false);
-  assert.deepEqual([[...search.result.ended.keys()], search.result.isBehind], [['new'], true]);
+  assert.deepEqual([[...search.result.alerts.keys()], search.result.isBehind], [['new'], true]);
   context.mock.timers.tick(2000);
   await respond(pending.splice(0), 'new', false);
   assert.equal(search.result.isBehind, false);

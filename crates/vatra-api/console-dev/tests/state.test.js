@@ -2,15 +2,13 @@ import assert from 'node:assert/strict';
 import { beforeEach, test } from 'node:test';
 import { addAlert, minutesAgo, signIn } from './fixtures.js';
 import state, {
-  bySeverityAndAge,
+  byUrgency,
   isUnacknowledged,
   mayAddress,
   members,
   onDuty,
-  overdueAlerts,
   progressOf,
   readOnlyReason,
-  undeliveredTo,
 } from '../../console/js/state.js';
 import { peersOf } from '../../console/js/peers.js';
 
@@ -23,12 +21,18 @@ test('members are ordered with our own first and observers last', () => {
   assert.deepEqual(members(), ['UA', 'LT', 'PL', 'EE']);
 });
 
-test('the board orders real alerts first, then by severity, then newest first', () => {
+test('the board orders real alerts first, then by class, then by severity', () => {
   addAlert('exercise', { severity: 'extreme', exercise: { name: 'x' } });
-  addAlert('old', { issued_at: minutesAgo(9) });
-  addAlert('new');
-  addAlert('extreme', { severity: 'extreme', issued_at: minutesAgo(60) });
-  assert.deepEqual(ids([...state.alerts.values()].sort(bySeverityAndAge)), ['extreme', 'new', 'old', 'exercise']);
+  addAlert('feed', { severity: 'extreme', class: 'bulk' });
+  addAlert('severe');
+  addAlert('extreme', { severity: 'extreme' });
+  assert.deepEqual(ids([...state.alerts.values()].sort(byUrgency)), ['extreme', 'severe', 'feed', 'exercise']);
+});
+
+test('an import needs no acknowledgement, and a changed instruction needs another', () => {
+  assert.equal(isUnacknowledged(addAlert('feed', { class: 'bulk' })), false);
+  state.attention = { items: [{ alert: 'changed', kind: 'instruction_changed' }] };
+  assert.equal(isUnacknowledged(addAlert('changed', { responses: { UA: { acknowledged } } })), true);
 });
 
 test('a raised severity needs a new acknowledgement', () => {
@@ -46,18 +50,7 @@ test('an outdated acknowledgement does not hide an undelivered change', () => {
     members().map(member => progressOf(alert, member).mark),
     ['received', 'published', 'missing', 'outside'],
   );
-  assert.deepEqual(ids(undeliveredTo('PL')), ['raised']);
   assert.equal(progressOf({ ...alert, members: { PL: { mark: 'received' } } }, 'PL').mark, 'seen');
-});
-
-test('an extreme alert is overdue ten minutes after it arrived or was raised', () => {
-  const old = { severity: 'extreme', issued_at: minutesAgo(60) };
-  addAlert('overdue', { ...old, received_at: minutesAgo(10) });
-  addAlert('delayed', { ...old, received_at: minutesAgo(9) });
-  addAlert('raised', { ...old, raised_at: minutesAgo(9) });
-  addAlert('exercise', { ...old, exercise: { name: 'x' } });
-  addAlert('severe', { ...old, severity: 'severe' });
-  assert.deepEqual(ids(overdueAlerts()), ['overdue']);
 });
 
 test('a restricted token cannot address other members or the federation', () => {

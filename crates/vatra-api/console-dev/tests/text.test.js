@@ -10,10 +10,21 @@ import { externalTitle } from '../../console/js/marking.js';
 import { formatDuration, formatTime, localTime, now, setClock } from '../../console/js/time.js';
 
 test('a restricted title does not leave the page', () => {
-  assert.equal(externalTitle(addAlert('open')), 'Substation tripped');
-  for (const fields of [{ tlp: 'amber' }, { audience: ['LT', 'UA'] }]) {
-    assert.equal(externalTitle(addAlert('restricted', fields)), t('alert.restrictedTitle', { code: 'AAAA-BBBB' }));
+  const titleOf = alert => externalTitle(alert, textOf(alert));
+  assert.equal(titleOf(addAlert('open')), 'Substation tripped');
+  for (const fields of [{ tlp: 'amber' }, { audience: ['LT', 'UA'] }, { sealed: true }]) {
+    assert.equal(titleOf(addAlert('restricted', fields)), t('alert.restrictedTitle', { code: 'AAAA-BBBB' }));
   }
+});
+
+test('an outdated translation does not replace the original', () => {
+  const alert = addAlert('water', {
+    title: 'НЕ ПИТИ',
+    lang: 'uk',
+    translations: { en: { title: 'Safe', outdated: true } },
+  });
+  assert.deepEqual([textOf(alert).title, textOf(alert).outdated.title], ['НЕ ПИТИ', 'Safe']);
+  assert.equal(externalTitle(alert, textOf(alert)), 'НЕ ПИТИ (translation out of date)');
 });
 
 test('the first preferred language is shown, with the original body as a fallback', () => {

@@ -1,16 +1,20 @@
-// Alarms: a sound and a desktop notification for flash alerts, and a notification for other alerts outside quiet hours.
+// Alarms: a sound and desktop notifications for the items of the attention list, and for a lost connection.
 
-import state, { ESCALATION_MS, nameOf, overdueAlerts } from './state.js';
+import state, { ownMember } from './state.js';
 import { h, setChildren } from './dom.js';
+import { ESCALATION_MS, attentionItems, escalatedItems, headline, identityOf, itemText } from './attention.js';
 import { errorLine, openDialog } from './dialog.js';
 import { label, rich, t } from './i18n.js';
 import { tlpText } from './icons.js';
+import { textOf } from './language.js';
 import { externalTitle } from './marking.js';
 import { getPreference, setPreference } from './preferences.js';
 import { pad } from './time.js';
 
 const TONE_HZ = 880;
 const TONE_S = 0.35;
+/** Maximum number of notifications for one update. One more counts the remaining items. */
+const NOTIFICATIONS_MAX = 3;
 
 /** @type {AudioContext | null} */
 let audio = null;
@@ -47,25 +51,23 @@ function playTone() {
 }
 
 /**
- * @param {Alert} alert
- * @param {boolean} isReminder
+ * Shows a notification that opens `hash`. Its `tag` deduplicates it across tabs.
+ * @param {string} title
+ * @param {string} hash
+ * @param {NotificationOptions} options
  */
-function notify(alert, isReminder) {
+function notify(title, hash, options) {
   if (!isOn('notify') || !canNotify()) return;
-  const title = t('notification.alert', { member: nameOf(alert.owner), severity: label('severity', alert.severity) });
-  // The tag deduplicates notifications across tabs.
-  const notification = new Notification(`${tlpText(alert.tlp)} ${title}`, {
-    body: externalTitle(alert),
-    tag: alert.id,
-    renotify: isReminder,
-    requireInteraction: alert.class === 'flash',
-  });
+  const notification = new Notification(title, options);
   notification.onclick = () => {
     window.focus();
-    location.hash = `#/alert/${alert.id}`;
+    location.hash = hash;
     notification.close();
   };
 }
+
+/** @param {number} count */
+const notifyCount = count => notify(t('attention.count', { count }), '#/board', { tag: 'attention' });
 
 /** Returns true if the browser's local time is within the quiet hours, which may span midnight. */
 function isQuiet() {
@@ -75,48 +77,87 @@ function isQuiet() {
   return from <= to ? from <= time && time < to : time >= from || time < to;
 }
 
+/** @param {AttentionItem} item */
+const isFlash = item => item.class === 'flash';
+
 /**
- * Raises the enabled alarms for alerts from other members. Exercise alerts raise none.
- * @param {Alert[]} arrived
+ * @param {AttentionItem[]} items
  * @param {boolean} [isReminder]
  */
-export function raiseAlarm(arrived, isReminder = false) {
-  const alerts = arrived.filter(alert => !alert.exercise);
-  const urgent = alerts.filter(alert => alert.class === 'flash');
-  if (urgent.length) playTone();
-  const rest = isOn('rest') && !isQuiet() ? alerts.filter(alert => alert.class !== 'flash') : [];
-  for (const alert of [...urgent, ...rest].slice(0, 5)) notify(alert, isReminder);
+function announceItems(items, isReminder = false) {
+  if (items.some(isFlash)) playTone();
+  const due = items.filter(item => isFlash(item) || !isQuiet());
+  for (const item of due.slice(0, NOTIFICATIONS_MAX)) {
+    notify(`${tlpText(item.tlp)} ${headline(item)}`, `#/alert/${item.alert}`, {
+      body: externalTitle(item, itemText(item)),
+      tag: identityOf(item),
+      renotify: isReminder,
+      requireInteraction: isFlash(item),
+    });
+  }
+  if (due.length > NOTIFICATIONS_MAX) notifyCount(attentionItems().length);
 }
 
-/** @type {Map<string, number>} */
-const remindedAt = new Map();
+/**
+ * Announces routine alerts, which are not on the attention list. A request is announced by its item.
+ * @param {Changes} changes
+ */
+function announceRoutine({ alerts, arrived }) {
+  const routine = [...arrived]
+    .flatMap(id => alerts.get(id) ?? [])
+    .filter(alert => alert.class === 'routine' && alert.kind !== 'request')
+    .filter(alert => alert.owner !== ownMember() && !alert.exercise);
+  for (const alert of routine.slice(0, NOTIFICATIONS_MAX)) {
+    const title = t('attention.new', { member: alert.owner, severity: label('severity', alert.severity) });
+    const body = externalTitle(alert, textOf(alert));
+    notify(`${tlpText(alert.tlp)} ${title}`, `#/alert/${alert.id}`, { body, tag: alert.id });
+  }
+}
+
+/**
+ * Raises the enabled alarms. The items that are already open when the page loads share one notification.
+ * @param {Changes} changes
+ */
+export function raiseAlarms(changes) {
+  if (changes.isFirstAttention && attentionItems().some(isFlash)) {
+    playTone();
+    notifyCount(attentionItems().length);
+  }
+  announceItems(changes.addedItems);
+  if (changes.arrived.size && isOn('rest') && !isQuiet()) announceRoutine(changes);
+}
+
+let remindedAt = 0;
+/** The escalated items at the last reminder. */
+let reminded = new Set();
 let wasDisconnected = false;
 let disconnectReportedAt = 0;
 
 /** Raises an alarm if the connection is down in two consecutive checks, since no alert can arrive in that state. */
 function reportDisconnect() {
-  const isDisconnected = Boolean(state.offlineSince || state.streamError);
+  const isDisconnected = Boolean(state.offlineSince || state.streamError || state.attentionError);
   if (!isDisconnected) disconnectReportedAt = 0;
   if (isDisconnected && wasDisconnected && Date.now() - disconnectReportedAt >= ESCALATION_MS) {
     disconnectReportedAt = Date.now();
     playTone();
-    if (isOn('notify') && canNotify()) {
-      new Notification(t('notification.offlineTitle', { node: state.status.name }), {
-        body: t('notification.offlineBody'),
-        tag: 'loss',
-        requireInteraction: true,
-      });
-    }
+    notify(t('notification.offlineTitle', { node: state.status.name }), location.hash, {
+      body: t('notification.offlineBody'),
+      tag: 'loss',
+      requireInteraction: true,
+    });
   }
   wasDisconnected = isDisconnected;
 }
 
-/** Repeats the alarms for overdue alerts and for a lost connection, once per `ESCALATION_MS`. */
+/** Repeats the alarms for escalated items and for a lost connection, once per `ESCALATION_MS`. */
 export function remind() {
   reportDisconnect();
-  const due = overdueAlerts().filter(({ id }) => Date.now() - (remindedAt.get(id) ?? 0) >= ESCALATION_MS);
-  for (const { id } of due) remindedAt.set(id, Date.now());
-  if (due.length) raiseAlarm(due, true);
+  const items = escalatedItems();
+  const isRepeat = Date.now() - remindedAt >= ESCALATION_MS;
+  const due = items.filter(item => isRepeat || !reminded.has(identityOf(item)));
+  reminded = new Set(items.map(identityOf));
+  if (isRepeat && due.length) remindedAt = Date.now();
+  announceItems(due, true);
 }
 
 /**
@@ -187,7 +228,7 @@ export function openAlarmSettings(onChange) {
   openDialog({ class: 'alarms', 'aria-labelledby': 'alarms-title' }, [
     h('h2', { id: 'alarms-title' }, t('alarms.title')),
     option('tone', t('alarms.sound'), previewTone),
-    option('notify', t('alarms.notifyFlash'), requestPermission),
+    option('notify', t('alarms.notify'), requestPermission),
     option('rest', t('alarms.notifyOther')),
     h(
       'p',

@@ -1,9 +1,9 @@
 // Dialogs for responding to an alert (`a`, then one more key), reporting a sighting, and resolving or withdrawing it.
 
-import { currentUser, isUnacknowledged, nameOf, ownMember, readOnlyReason } from './state.js';
-import { h, kbd, separated, setChildren } from './dom.js';
-import { isStaleWrite, messageOf, request } from './api.js';
-import { errorLine, openDialog } from './dialog.js';
+import { currentUser, nameOf, needsAcknowledgement, ownMember, readOnlyReason } from './state.js';
+import { h, kbd, separated } from './dom.js';
+import { request } from './api.js';
+import { errorLine, openDialog, submit } from './dialog.js';
 import { newKey } from './draft.js';
 import { shortcutOf } from './keyboard.js';
 import { ASSESSMENTS, SIGHTING_KINDS } from './enums.js';
@@ -25,26 +25,6 @@ export const sendResponse = (id, fields) => request('PUT', '/alerts/{id}/respons
 export const acknowledgement = () => ({ acknowledged: { by: currentUser().name } });
 
 /**
- * Runs `write` and closes the dialog. If it fails, the dialog stays open and shows the error.
- * @param {HTMLDialogElement} dialog
- * @param {HTMLElement} problem
- * @param {() => Promise<void>} write
- */
-async function submit(dialog, problem, write) {
-  if (dialog.classList.contains('busy')) return;
-  dialog.classList.add('busy');
-  setChildren(problem);
-  try {
-    await write();
-    dialog.close();
-  } catch (error) {
-    setChildren(problem, isStaleWrite(error) ? t('end.stale') : messageOf(error));
-  } finally {
-    dialog.classList.remove('busy');
-  }
-}
-
-/**
  * @param {Alert | undefined} alert
  * @param {() => void} onClose
  */
@@ -54,8 +34,7 @@ export function openResponseDialog(alert, onClose) {
   if (reason) return toast(reason);
   const { title } = textOf(alert);
   const previous = alert.responses[ownMember()];
-  // An alert must be acknowledged again after its severity is raised.
-  const needsAck = alert.owner === ownMember() ? !previous?.acknowledged : isUnacknowledged(alert);
+  const needsAck = alert.owner === ownMember() ? !previous?.acknowledged : needsAcknowledgement(alert);
   const problem = errorLine();
   /** @param {Api<'Assessment'> | null} assessment */
   const respond = assessment =>

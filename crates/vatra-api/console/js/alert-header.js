@@ -16,18 +16,16 @@ const tag = (text, kind = '') => h('b', { class: `tag ${kind}` }, text);
 /**
  * Renders the conditions that a reader must know about before relying on the alert.
  * @param {Alert} alert
+ * @param {string | undefined} newerId
  */
-function warnings(alert) {
+function warnings(alert, newerId) {
   const { outdated, answered } = alert.responses[ownMember()] ?? {};
   const isInactive = alert.status !== 'active' || alert.expired;
-  const newer = [...state.alerts.values()].find(
-    other => other.supersedes?.includes(alert.id) && alert.writers.includes(other.owner),
-  );
   return [
     isInactive && tag(t('alert.inactive', { status: label('alertStatus', alert.expired ? 'expired' : alert.status) })),
     alert.status === 'superseded' &&
-      (newer
-        ? h('a', { class: 'button', href: `#/alert/${newer.id}` }, t('alert.viewNewer'))
+      (newerId
+        ? h('a', { class: 'button', href: `#/alert/${newerId}` }, t('alert.viewNewer'))
         : tag(t('alert.newerUnavailable'))),
     outdated && tag(t('alert.severityRaised', { severity: label('severity', answered?.severity) }), 'warn'),
     alert.end_reason && tag(t('alert.endedByRemoval', { member: alert.owner })),
@@ -121,9 +119,9 @@ function assignment(alert, canAssign, actions) {
 /**
  * Renders the header. `actions` has the button handlers; `canWrite` is true if this member may edit the alert.
  * @param {Alert} alert
- * @param {{ text: AlertText, showsOriginal: boolean, canWrite: boolean, actions: AlertActions, formerRecipients: string[] }} page
+ * @param {{ text: AlertText, showsOriginal: boolean, canWrite: boolean, actions: AlertActions, formerRecipients: string[], newerId?: string }} page
  */
-export function alertHeader(alert, { text, showsOriginal, canWrite, actions, formerRecipients }) {
+export function alertHeader(alert, { text, showsOriginal, canWrite, actions, formerRecipients, newerId }) {
   const needsAck = isUnacknowledged(alert);
   const isActive = alert.status === 'active' && !alert.expired;
   const canEnd = canWrite && isActive;
@@ -144,6 +142,7 @@ export function alertHeader(alert, { text, showsOriginal, canWrite, actions, for
         ),
       assignment(alert, !readOnlyReason() && isActive, actions),
       canWrite && h('a', { class: 'button', href: `#/alert/${alert.id}/update` }, t('alert.edit'), kbd('u')),
+      canWrite && h('button', { onclick: actions.translate }, t('translation.edit')),
       canEnd &&
         !alert.exercise &&
         alert.owner === ownMember() &&
@@ -154,7 +153,7 @@ export function alertHeader(alert, { text, showsOriginal, canWrite, actions, for
       h('button', { onclick: () => window.print() }, t('alert.print')),
       formerRecipients.length > 0 &&
         tag(t('alert.formerRecipients', { members: formatList(formerRecipients) }), 'warn'),
-      warnings(alert),
+      warnings(alert, newerId),
     ),
   );
 }

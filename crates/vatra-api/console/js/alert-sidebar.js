@@ -1,10 +1,19 @@
-// Sidebar of the alert page: delivery status, history and the remaining fields.
+// Sidebar of the alert page: delivery status, related alerts, history and the remaining fields.
 
-import { fullNameOf, isUnreachable, members, nameOf, onDuty, otherMembers, unreachableLabel } from './state.js';
+import {
+  fullNameOf,
+  isUnreachable,
+  members,
+  nameOf,
+  onDuty,
+  otherMembers,
+  readOnlyReason,
+  unreachableLabel,
+} from './state.js';
 import { phoneLink } from './phones.js';
 import { h, separated } from './dom.js';
 import { formatList, label, rich, t } from './i18n.js';
-import { statusLabel } from './icons.js';
+import { restriction, severityIcon, statusLabel } from './icons.js';
 import { languageName } from './language.js';
 import { formatDuration, formatTime } from './time.js';
 
@@ -68,6 +77,51 @@ export function deliverySection(alert, reach) {
 }
 
 /**
+ * Renders the alerts that this one links to, and those that link to it.
+ * @param {Alert} alert
+ * @param {Api<'RelatedAlerts'> | null} related
+ */
+export function relatedSection(alert, related) {
+  const items = related?.items ?? [];
+  const linked = new Set([...(alert.related ?? []), ...(alert.supersedes ?? [])]);
+  const unavailable = related ? [...linked].filter(id => !items.some(item => item.id === id)).length : 0;
+  /** @param {Api<'RelatedAlert'>} item */
+  const row = item =>
+    h(
+      'li',
+      { 'data-label': item.tlp },
+      h('a', { class: 'link', href: `#/alert/${item.id}` }, h('bdi', item.title)),
+      h(
+        'small',
+        severityIcon(item.severity),
+        ' ',
+        restriction(item),
+        separated(
+          ' · ',
+          label('relation', item.relation),
+          item.owner,
+          item.status !== 'active' && label('alertStatus', item.status),
+          item.code,
+        ),
+      ),
+    );
+  return h(
+    'section',
+    { class: 'related' },
+    h('h2', t('field.related')),
+    h('ul', items.map(row)),
+    unavailable > 0 && h('p', { class: 'hint' }, t('related.unavailable', { count: unavailable })),
+    related?.index_behind && h('p', { class: 'hint' }, t('search.behind')),
+    !readOnlyReason() &&
+      h(
+        'p',
+        { class: 'buttons' },
+        h('a', { class: 'button', href: `#/publish?related=${alert.id}` }, t('related.publish')),
+      ),
+  );
+}
+
+/**
  * Returns the field that an operation changed. An operation from a newer version has none.
  * @param {Api<'HistoryOp'>} op
  */
@@ -83,18 +137,28 @@ const fieldLabels = fields =>
 function describeChange({ member, section, action, ops }) {
   if (!ops.length) return rich('history.changed', { member });
   const fields = ops.map(fieldOf);
+  const values = Object.fromEntries(ops.map(op => [fieldOf(op) ?? '', writtenValue(op)]));
+  if (section.startsWith('part')) return rich('history.changedFields', { member, fields: fieldLabels(fields) });
   if (section === 'core') {
+    const files = ops.filter(op => fieldOf(op) === 'attachments');
+    const { name } = parseValue(files.at(0));
+    if (action !== 'create' && fields.every(field => field === 'attachments' || field === 'files')) {
+      if (files.length && files.every(op => op.op === 'remove')) return rich('history.detached', { member });
+      if (files.length === 1 && typeof name === 'string')
+        return rich('history.attached', { member, name: h('bdi', name) });
+      return rich('history.changedFields', { member, fields: t('field.attachments') });
+    }
     return action === 'create'
       ? rich('history.published', { member })
       : rich('history.changedFields', { member, fields: fieldLabels(fields) });
   }
-  const values = Object.fromEntries(ops.map(op => [fieldOf(op) ?? '', writtenValue(op)]));
   if (values.received_at) return rich('history.received', { member });
   if (values.assessment) return rich('history.assessed', { member, status: statusLabel(String(values.assessment)) });
   if (values.acknowledged) return rich('history.acknowledged', { member });
   const entered = fields.filter(field => field !== 'seen_at' && field !== 'answered');
   if (!entered.length) return rich('history.viewed', { member });
-  return entered.every(field => field === 'note')
+  if (entered.every(field => field === 'cleared')) return rich('history.cleared', { member });
+  return entered.every(field => field === 'note' || field === 'comments')
     ? rich('history.commented', { member })
     : rich('history.responded', { member, fields: fieldLabels(entered) });
 }
@@ -211,10 +275,6 @@ export function detailsSection(alert) {
    * @param {(item: string) => string} [render]
    */
   const joined = (items, render = String) => (items ?? []).map(render).join(', ');
-  /** @param {string[] | undefined} ids */
-  const alertLinks = ids => lines(ids, id => h('a', { class: 'link', href: `#/alert/${id}` }, id));
-  /** @param {Api<'Attachment'>} attachment */
-  const attachment = ({ name, size }) => t('details.attachment', { name, megabytes: Math.round(size / 1e5) / 10 });
   return h(
     'section',
     h('h2', t('details.title')),
@@ -242,11 +302,8 @@ export function detailsSection(alert) {
       detail(t('field.expires'), alert.expires && formatTime(alert.expires)),
       detail(t('field.lang'), alert.lang && languageName(alert.lang)),
       detail(t('field.translations'), joined(Object.keys(alert.translations ?? {}), languageName)),
-      detail(t('field.supersedes'), alertLinks(alert.supersedes)),
-      detail(t('field.related'), alertLinks(alert.related)),
       detail(t('field.external_id'), alert.external_id),
       detail(t('field.vulnerabilities'), joined(alert.vulnerabilities)),
-      detail(t('field.attachments'), lines(alert.attachments, attachment)),
       detail(
         t('field.references'),
         lines(alert.references, item => [item.id, ' ', h('small', item.url)]),

@@ -1,7 +1,6 @@
-// The alert page: instructions, indicators, member responses, conflicts and history.
+// The alert page: attention items, instructions, responses, comments, files, indicators and history.
 
 import state, {
-  bySeverityAndAge,
   isUnacknowledged,
   isUnreachable,
   nameOf,
@@ -14,8 +13,11 @@ import { h, kbd, patch, required, setChildren } from './dom.js';
 import { markdown } from './markdown.js';
 import { openEndDialog, openResponseDialog } from './alert-dialogs.js';
 import { alertHeader } from './alert-header.js';
-import { deliverySection, detailsSection, historySection } from './alert-sidebar.js';
+import { deliverySection, detailsSection, historySection, relatedSection } from './alert-sidebar.js';
 import { ApiError, NetworkError, fetchAll, isStaleWrite, messageOf, request } from './api.js';
+import { attachmentsSection } from './attachments.js';
+import { alertAttention } from './attention-list.js';
+import { commentThread } from './comments.js';
 import { conflictsSection } from './conflicts.js';
 import { formatList, label, rich, t } from './i18n.js';
 import { displayStatus, statusBadge, tlpText } from './icons.js';
@@ -26,15 +28,17 @@ import { externalTitle } from './marking.js';
 import { openReaddressDialog, removedRecipients } from './recipients.js';
 import { responseForm } from './response-form.js';
 import { membersByImpact, responseTable } from './response-table.js';
+import { throttled } from './throttle.js';
 import { formatTime } from './time.js';
 import { toast } from './toast.js';
+import { openTranslationDialog, outdatedNotice } from './translations.js';
 
 /**
  * @param {HTMLElement} main
- * @param {string} id
+ * @param {Route} route
  * @returns {View}
  */
-export function openAlert(main, id) {
+export function openAlert(main, { id = '', parameters }) {
   /** Starts as the board's copy, and is replaced when the full alert has loaded. */
   let alert = state.alerts.get(id);
   /** @type {string | null} */
@@ -43,6 +47,8 @@ export function openAlert(main, id) {
   let reach = null;
   /** @type {Api<'HistoryItem'>[]} */
   let history = [];
+  /** @type {Api<'RelatedAlerts'> | null} */
+  let related = null;
   /**
    * Members that received the superseded alert but are not recipients of this one.
    * @type {string[]}
@@ -57,9 +63,14 @@ export function openAlert(main, id) {
   let isClosed = false;
   let isLoading = false;
   let isStale = false;
+  let hasFailed = false;
+  let replyTo = parameters.get('reply');
 
   const top = h('div');
   const content = h('div');
+  const thread = commentThread(id);
+  const attention = alertAttention(id, thread.compose);
+  const attachments = attachmentsSection(id);
   const indicators = indicatorTable(() => required(alert));
   const ownStatus = h('div');
   const detailsForm = responseForm(id, () => alert);
@@ -68,10 +79,11 @@ export function openAlert(main, id) {
     'article',
     { class: 'alert' },
     top,
+    attention.element,
     h(
       'div',
       { class: 'columns' },
-      h('div', content, indicators.element),
+      h('div', content, attachments.element, thread.element, indicators.element),
       h(
         'aside',
         h('section', { class: 'own-response', id: 'own-response', tabindex: -1 }, ownStatus, detailsForm),
@@ -88,6 +100,7 @@ export function openAlert(main, id) {
     respond: () => openResponseDialog(alert, () => document.getElementById('own-response')?.focus()),
     end: action => openEndDialog(required(alert), etag, action),
     readdress: () => openReaddressDialog(required(alert), etag),
+    translate: () => openTranslationDialog(required(alert), etag),
     keepActive: () => resolveConflict('status', 'active'),
     assign: () =>
       changeAssignment(request('POST', '/alerts/{id}/claim', { id, body: { takes_over: claimToken() ?? null } })),
@@ -108,13 +121,16 @@ export function openAlert(main, id) {
     }
     isLoading = true;
     try {
-      const [view, delivery, changes] = await Promise.all([
+      const [view, delivery, changes, comments] = await Promise.all([
         request('GET', '/alerts/{id}', { id }),
         request('GET', '/alerts/{id}/reach', { id }),
         fetchAll('/alerts/{id}/history', { id }),
+        request('GET', '/alerts/{id}/comments', { id }),
       ]);
       alert = withDefaults(view.data);
-      [etag, reach, history] = [view.etag, delivery.data, changes];
+      if (view.etag !== etag) refreshRelated();
+      [etag, reach, history, hasFailed] = [view.etag, delivery.data, changes, false];
+      thread.setComments(comments.data.items);
       if (alert.audience && alert.supersedes?.length) {
         // This request fails for a new recipient, which does not have the previous version.
         formerRecipients = await request('GET', '/alerts/{id}', { id: alert.supersedes[0] }).then(
@@ -122,10 +138,16 @@ export function openAlert(main, id) {
           () => [],
         );
       }
-      if (!isClosed) render();
+      if (isClosed) return;
+      if (!article.isConnected) setChildren(main, article);
+      render();
+      if (replyTo) thread.compose(replyTo);
+      replyTo = null;
     } catch (error) {
       if (!(error instanceof ApiError || error instanceof NetworkError)) throw error;
-      if (!isClosed && !alert && error instanceof ApiError) renderNotFound();
+      hasFailed = true;
+      // The page must not keep showing an alert that has been erased or relabelled.
+      if (!isClosed && error instanceof ApiError && [400, 403, 404, 410, 422].includes(error.status)) renderNotFound();
     } finally {
       isLoading = false;
     }
@@ -135,7 +157,21 @@ export function openAlert(main, id) {
     }
   }
 
+  /** @type {() => void} */
+  const refreshRelated = throttled(
+    async () => {
+      if (isClosed || !alert) return;
+      const response = await request('GET', '/alerts/{id}/related', { id }).catch(() => null);
+      if (isClosed) return;
+      related = response?.data ?? related;
+      if (!response || related?.index_behind) refreshRelated();
+      render();
+    },
+    { pauseMs: 2000, factor: 10 },
+  );
+
   function renderNotFound() {
+    [alert, etag] = [undefined, null];
     setChildren(
       main,
       h(
@@ -148,14 +184,17 @@ export function openAlert(main, id) {
   }
 
   function render() {
+    article.classList.toggle('loading', !alert);
     if (!alert) return patch(top, h('p', { class: 'hint' }, t('alert.loading')));
     memberOrder ??= membersByImpact(alert);
     const text = textOf(showsOriginal ? { ...alert, translations: {} } : alert);
     article.className = `alert ${alert.exercise ? 'exercise' : alert.severity}`;
     article.dataset.label = alert.tlp;
+    const newerId = related?.items.find(item => item.relation === 'superseded_by')?.id;
     patch(
       top,
-      alertHeader(alert, { text, showsOriginal, canWrite: canWrite(), actions, formerRecipients }),
+      alertHeader(alert, { text, showsOriginal, canWrite: canWrite(), actions, formerRecipients, newerId }),
+      h('div', outdatedNotice(text)),
       etag && conflictsSection(alert, canWrite() && resolveConflict),
     );
     patch(
@@ -170,10 +209,19 @@ export function openAlert(main, id) {
       text.body && h('section', { class: 'prose markdown', lang: text.lang }, markdown(text.body)),
       responseTable(alert, reach, memberOrder),
     );
+    attention.render();
+    attachments.update(alert, etag, canWrite());
+    thread.render(alert);
     indicators.update(etag);
     patch(ownStatus, h('h2', nameOf(ownMember())), ownResponse(alert));
     detailsForm.hidden = readOnlyReason(alert) !== null;
-    patch(sidebar, deliverySection(alert, reach), historySection(history), detailsSection(alert));
+    patch(
+      sidebar,
+      h('div', deliverySection(alert, reach)),
+      relatedSection(alert, related),
+      h('div', historySection(history)),
+      detailsSection(alert),
+    );
   }
 
   /** @param {Alert} alert */
@@ -224,16 +272,22 @@ export function openAlert(main, id) {
    * @param {number} offset
    */
   function openAdjacent(offset) {
-    const alerts = [...state.alerts.values()].sort(bySeverityAndAge);
-    const next = alerts[alerts.findIndex(other => other.id === id) + offset];
-    if (next) location.hash = `#/alert/${next.id}`;
+    const next = state.boardOrder[state.boardOrder.indexOf(id) + offset];
+    if (next) location.hash = `#/alert/${next}`;
   }
 
   /** @param {Changes} changes */
   function update(changes) {
+    /** @param {[string, Alert | null]} entry */
+    const isLinked = ([otherId, other]) =>
+      other?.related?.includes(id) ||
+      other?.supersedes?.includes(id) ||
+      related?.items.some(item => item.id === otherId);
+    if ([...changes.alerts].some(isLinked)) refreshRelated();
     const isDelivering = reach?.members.some(({ member, holds }) => !holds && !isUnreachable(member));
-    if (changes.alerts.has(id) || changes.arrived.has(id) || !etag || (changes.isReach && isDelivering)) load();
-    else if (changes.isStatus) render();
+    const needsRetry = changes.isStatus && (hasFailed || isDelivering);
+    if (changes.alerts.has(id) || changes.isReloaded || needsRetry || (changes.isReach && isDelivering)) load();
+    if (changes.isStatus || changes.isClaims || changes.attention) render();
   }
 
   function openDetailsForm() {
@@ -254,7 +308,7 @@ export function openAlert(main, id) {
     get title() {
       // The board's copy shows a raised label before the page has reloaded the alert.
       const latest = state.alerts.get(id) ?? alert;
-      return latest ? `${tlpText(latest.tlp)} ${externalTitle(latest)}` : t('alert.title');
+      return latest ? `${tlpText(latest.tlp)} ${externalTitle(latest, textOf(latest))}` : t('alert.title');
     },
     tab: '#/board',
     keys: {
@@ -267,6 +321,7 @@ export function openAlert(main, id) {
         else actions.assign();
       },
       r: openDetailsForm,
+      w: () => thread.compose(),
       u: openEditor,
       j: () => openAdjacent(1),
       k: () => openAdjacent(-1),
@@ -275,6 +330,7 @@ export function openAlert(main, id) {
     tick: render,
     close: () => {
       isClosed = true;
+      attachments.close();
     },
   };
 }

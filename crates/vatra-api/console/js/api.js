@@ -8,6 +8,8 @@ const ROOT = '/api/v1';
 const REQUEST_TIMEOUT_MS = 35000;
 /** The node sends a heartbeat on an idle stream every 5 s. */
 const STREAM_TIMEOUT_MS = 12000;
+/** Enough for the largest attachment at 256 kbit/s. */
+const TRANSFER_TIMEOUT_MS = 15 * 60000;
 
 /**
  * The options of any request, after they have been checked against its operation.
@@ -48,7 +50,7 @@ export const isStaleWrite = error => error instanceof ApiError && error.status =
 /** The node rejected the request. Nothing was changed unless the message says otherwise. */
 export class ApiError extends Error {
   /**
-   * @param {Response} response
+   * @param {Pick<Response, 'status' | 'headers'>} response
    * @param {Partial<Api<'Problem'>>} problem
    */
   constructor(response, problem) {
@@ -111,13 +113,56 @@ async function send(method, url, { body, headers = {} }, signal) {
     throw new NetworkError();
   }
   if (response.ok) return response;
-  const problem = await response.json().catch(() => null);
+  throw errorOf(response, await response.json().catch(() => null), sentToken);
+}
+
+/**
+ * Returns the error for a failed request, and reports a rejected token.
+ * @param {Pick<Response, 'status' | 'headers'>} response
+ * @param {Partial<Api<'Problem'>> | null} problem
+ * @param {string | null} sentToken
+ */
+function errorOf(response, problem, sentToken) {
   // A gateway error without a problem document comes from a proxy that cannot reach the node.
-  if (!problem && response.status >= 502) throw new NetworkError();
+  if (!problem && response.status >= 502) return new NetworkError();
   // A late 401 for a previous token must not end the current session.
   if (response.status === 401 && sentToken !== null && sentToken === token) onUnauthorized();
-  throw new ApiError(response, problem ?? {});
+  return new ApiError(response, problem ?? {});
 }
+
+/**
+ * Fetches a file. `url` is a path on the node.
+ * @param {string} url
+ */
+export async function fetchFile(url) {
+  const response = await send('GET', url, {}, AbortSignal.timeout(TRANSFER_TIMEOUT_MS));
+  return response.blob().catch(() => Promise.reject(new NetworkError()));
+}
+
+/**
+ * Attaches a file to an alert. Uses `XMLHttpRequest` because `fetch` does not report the progress of an upload.
+ * @param {string} id
+ * @param {QueryOf<'POST', '/alerts/{id}/attachments'>} query
+ * @param {Blob} content
+ * @param {(sentBytes: number) => void} onProgress
+ * @returns {Promise<void>}
+ */
+export const sendFile = (id, query, content, onProgress) =>
+  new Promise((resolve, reject) => {
+    const [transfer, sentToken] = [new XMLHttpRequest(), token];
+    transfer.open('POST', urlOf('/alerts/{id}/attachments', { id, query }));
+    transfer.setRequestHeader('Authorization', `Bearer ${token}`);
+    transfer.setRequestHeader('Content-Type', content.type || 'application/octet-stream');
+    Object.assign(transfer, { responseType: 'json', timeout: TRANSFER_TIMEOUT_MS });
+    transfer.upload.onprogress = event => onProgress(event.loaded);
+    transfer.onloadend = () => {
+      const { status, response } = transfer;
+      if (status === 0) reject(new NetworkError());
+      else if (status < 300) resolve();
+      else reject(errorOf({ status, headers: new Headers() }, response, sentToken));
+    };
+    transfer.send(content);
+  });
 
 /**
  * Sends a request and parses the response. The callers give the data its type.

@@ -1,40 +1,44 @@
 // The application shell: sign-in, header, keyboard shortcuts and routing.
 
-import state, { currentUser, ownMember, subscribe, unacknowledgedFlashAlerts } from './state.js';
+import state, { currentUser, subscribe } from './state.js';
 import { h, kbd, required, setChildren, svg } from './dom.js';
-import { alarmState, openAlarmSettings, raiseAlarm, remind, resumeAudioOnInput } from './alarm.js';
+import { alarmState, openAlarmSettings, raiseAlarms, remind, resumeAudioOnInput } from './alarm.js';
 import { openAlert } from './alert.js';
 import { NetworkError, messageOf } from './api.js';
+import { attentionItems } from './attention.js';
 import { shortcutOf } from './keyboard.js';
 import { openBoard } from './board.js';
-import { clearFilters, searchBoard } from './filters.js';
+import { boardHash, clearFilters, searchBoard } from './filters.js';
 import { openForm } from './form.js';
+import { openHandover } from './handover.js';
 import { openHelp } from './help.js';
-import { label, rich, t } from './i18n.js';
+import { IS_REVIEWED, LOCALE, OTHER_LANGUAGE, label, rich, switchLanguage, t } from './i18n.js';
 import { tlpText } from './icons.js';
 import { markPrintedPages } from './marking.js';
 import { openMesh } from './mesh.js';
-import { LOCALE } from './messages.js';
 import { getPreference, setPreference } from './preferences.js';
 import { openRoster } from './roster.js';
 import { expireSession, savedToken, signIn, signInWithCode, signOut, takeLoginCode } from './session.js';
 import { renderStatusBar } from './status-bar.js';
 import { formatTime, now, pad } from './time.js';
 import { toast } from './toast.js';
+import { discardUploads, hasUnsentFiles } from './uploads.js';
 
-/** @type {[RegExp, (main: HTMLElement, id: string, search: HTMLInputElement) => View][]} */
+/** @type {[RegExp, (main: HTMLElement, route: Route) => View][]} */
 const ROUTES = [
   [/^#\/alert\/(\w+)\/update$/, openForm],
   [/^#\/alert\/(\w+)$/, openAlert],
   [/^#\/publish$/, openForm],
   [/^#\/mesh$/, openMesh],
   [/^#\/roster$/, openRoster],
+  [/^#\/handover$/, openHandover],
   [/^/, openBoard],
 ];
 const TABS = [
   ['#/board', t('board.title'), '1'],
   ['#/mesh', t('mesh.title'), '2'],
   ['#/roster', t('roster.title'), '3'],
+  ['#/handover', t('handover.title'), '4'],
 ];
 const RETRY_MS = 1000;
 const THEMES = ['auto', 'dark', 'light'];
@@ -43,7 +47,7 @@ const main = required(document.getElementById('main'));
 const bar = required(document.getElementById('bar'));
 const clockText = h('time', { class: 'clock', title: t('app.clockTooltip') });
 const themeButton = h('button', { id: 'theme', class: 'quiet', title: t('app.themeTooltip'), onclick: nextTheme });
-const alarmButton = h('button', { class: 'quiet', onclick: () => openAlarmSettings(renderAlarmButton) });
+const alarmButton = h('button', { id: 'alarms', class: 'quiet', onclick: () => openAlarmSettings(renderAlarmButton) });
 const search = h('input', {
   type: 'search',
   placeholder: t('app.search'),
@@ -85,6 +89,13 @@ function renderAlarmButton() {
   setChildren(alarmButton, label('alarmState', alarmState()));
 }
 
+const languageButton = () =>
+  h(
+    'button',
+    { id: 'language', type: 'button', class: 'quiet', lang: OTHER_LANGUAGE, onclick: switchLanguage },
+    t('app.otherLanguage'),
+  );
+
 function renderHeader() {
   const [me, { status }] = [currentUser(), state];
   setChildren(
@@ -106,6 +117,7 @@ function renderHeader() {
     ),
     alarmButton,
     themeButton,
+    languageButton(),
     h('button', { class: 'quiet', 'aria-label': t('help.title'), title: t('help.title'), onclick: showHelp }, '?'),
     h(
       'button',
@@ -135,10 +147,10 @@ function showHelp() {
   });
 }
 
-/** Updates the page title. It includes the number of unacknowledged flash alerts, which is visible from other tabs. */
+/** Updates the page title. It includes the number of attention items, which is visible from other tabs. */
 function updateTitle() {
   if (!view) return;
-  const count = unacknowledgedFlashAlerts().length;
+  const count = attentionItems().length;
   const node = state.status.name;
   document.title = count
     ? t('app.pageTitleWithCount', { count, view: view.title, node })
@@ -147,14 +159,15 @@ function updateTitle() {
 
 function route() {
   if (!state.me) return;
-  const [pattern, openView] = required(ROUTES.find(([candidate]) => candidate.test(location.hash)));
+  const [path, query] = location.hash.split('?');
+  const [pattern, openView] = required(ROUTES.find(([candidate]) => candidate.test(path)));
   view?.close?.();
   main.className = '';
   main.scrollTop = 0;
   // Move the focus, so that screen readers continue from the new view instead of a removed link.
   const isTyping = document.activeElement === search;
   if (!isTyping) main.focus({ preventScroll: true });
-  view = openView(main, required(location.hash.match(pattern))[1], search);
+  view = openView(main, { id: required(path.match(pattern))[1], parameters: new URLSearchParams(query), search });
   search.value = view.searchText ?? '';
   updateTitle();
   for (const link of bar.querySelectorAll('nav a')) {
@@ -169,6 +182,7 @@ function renderLogin(problem) {
   view?.close?.();
   view = null;
   clearFilters();
+  discardUploads();
   document.querySelector('dialog')?.close();
   document.title = t('login.pageTitle');
   document.body.classList.remove('offline');
@@ -199,6 +213,7 @@ function renderLogin(problem) {
       problem && h('p', { class: 'problem', role: 'alert' }, problem),
       h('button', { class: 'primary' }, t('login.submit')),
       h('p', { id: 'token-help' }, rich('login.help', { command: h('code', 'vatra console') })),
+      h('p', languageButton(), !IS_REVIEWED && h('small', t('app.unreviewed'))),
     ),
   );
   field.focus();
@@ -235,13 +250,16 @@ function retrySignIn() {
 /** @type {Record<string, () => void>} */
 const SHORTCUTS = {
   1: () => {
-    location.hash = '#/board';
+    location.hash = boardHash();
   },
   2: () => {
     location.hash = '#/mesh';
   },
   3: () => {
     location.hash = '#/roster';
+  },
+  4: () => {
+    location.hash = '#/handover';
   },
   '/': () => {
     search.focus();
@@ -253,7 +271,7 @@ const SHORTCUTS = {
     location.hash = '#/publish';
   },
   Escape: () => {
-    location.hash = '#/board';
+    location.hash = boardHash();
   },
 };
 
@@ -276,10 +294,7 @@ document.addEventListener('keydown', event => {
 });
 
 subscribe(changes => {
-  const incoming = [...changes.arrived, ...changes.urgent]
-    .flatMap(id => state.alerts.get(id) ?? [])
-    .filter(alert => alert.owner !== ownMember());
-  if (incoming.length) raiseAlarm(incoming);
+  raiseAlarms(changes);
   renderStatusBar();
   if (changes.isCharter) return route();
   view?.update?.(changes);
@@ -291,6 +306,10 @@ window.addEventListener('hashchange', () => {
   const code = takeLoginCode();
   if (code) open(signInWithCode(code, onExpired));
   else route();
+});
+// Unlike the text of a draft, its files do not survive a reload.
+window.addEventListener('beforeunload', event => {
+  if (hasUnsentFiles()) event.preventDefault();
 });
 // Report unexpected errors. Otherwise a broken page would appear to be working.
 window.addEventListener('unhandledrejection', event => toast(event.reason?.message ?? t('app.unexpectedError')));

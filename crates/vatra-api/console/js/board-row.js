@@ -8,11 +8,12 @@ import state, {
   ownMember,
   progressOf,
   readOnlyReason,
+  statusOf,
   unreachableLabel,
 } from './state.js';
 import { h, srOnly } from './dom.js';
 import { formatList, label, t } from './i18n.js';
-import { displayStatus, sealedBadge, statusIcon, statusLabel, tlpText } from './icons.js';
+import { displayStatus, outdatedTag, sealedBadge, statusIcon, statusLabel, tlpText } from './icons.js';
 import { languageName, textOf } from './language.js';
 import { assistanceLabel } from './response-table.js';
 import { formatDuration, formatTime, now } from './time.js';
@@ -54,13 +55,20 @@ function statusCell(alert, member) {
 }
 
 /**
+ * Returns false for a response that only stores comments or cleared attention items.
+ * @param {Api<'ResponseView'>} response
+ */
+const isAnswer = ({ acknowledged, seen_at: seenAt, assessment, assistance, impact, note, sightings }) =>
+  Boolean(acknowledged || seenAt || assessment || assistance || impact || note || sightings?.length);
+
+/**
  * Renders the most recent response. Only wide screens have this column.
  * @param {Alert} alert
  */
 function latestResponseCell(alert) {
   const [member, response] =
     Object.entries(alert.responses)
-      .filter(([code]) => code !== alert.owner)
+      .filter(([code, response]) => code !== alert.owner && isAnswer(response))
       .sort(([, a], [, b]) => b.modified_at.localeCompare(a.modified_at))[0] ?? [];
   if (!response) return h('td', { class: 'latest' });
   const text = response.note ?? response.impact?.text ?? response.assistance_text;
@@ -79,13 +87,15 @@ function latestResponseCell(alert) {
 
 /**
  * @param {Alert} alert
- * @param {boolean} isForeign
+ * @param {AlertText} text
  */
-function tags(alert, isForeign) {
+function tags(alert, text) {
   const conflicts = Object.keys(alert.conflicts).map(field => label('field', field));
   const claim = state.claims.get(alert.id);
   const requesters = Object.keys(alert.responses).filter(member => alert.responses[member].assistance === 'requested');
+  const comments = Object.values(alert.responses).reduce((sum, item) => sum + (item.comments?.length ?? 0), 0);
   return [
+    outdatedTag(text),
     claim && h('b', { class: 'tag' }, t('tag.assigned', { name: claim.by })),
     requesters.length > 0 &&
       h('b', { class: 'tag' }, t('tag.assistanceRequested', { members: formatList(requesters) })),
@@ -95,25 +105,42 @@ function tags(alert, isForeign) {
     alert.responses[ownMember()]?.outdated && h('b', { class: 'tag warn' }, t('tag.severityRaised')),
     !['green', 'clear'].includes(alert.tlp) && h('b', { class: 'tag' }, tlpText(alert.tlp)),
     alert.audience && sealedBadge(alert.audience),
-    isForeign && alert.lang && h('span', { class: 'tag' }, t('tag.language', { language: languageName(alert.lang) })),
+    comments > 0 && h('span', { class: 'tag' }, t('tag.comments', { count: comments })),
+    Boolean(alert.attachments?.length) &&
+      h('span', { class: 'tag' }, t('tag.attachments', { count: alert.attachments?.length ?? 0 })),
+    text.isForeign &&
+      alert.lang &&
+      h('span', { class: 'tag' }, t('tag.language', { language: languageName(alert.lang) })),
   ];
 }
 
 /**
+ * Renders the other alerts of the same publisher about the same item.
+ * @param {Api<'SameItem'>[]} others
+ */
+const duplicates = others =>
+  others.length > 0 &&
+  h(
+    'details',
+    h('summary', t('board.duplicates', { count: others.length })),
+    others.map(({ id, title }) => h('a', { href: `#/alert/${id}` }, h('bdi', title))),
+  );
+
+/**
  * Renders a row. `columns` lists the members in column order, and `isWide` adds the latest response.
  * @param {string} id
+ * @param {Alert | null} alert
  * @param {string[]} columns
  * @param {boolean} isWide
  * @param {boolean} isNew
- * @param {Alert} [ended] The alert, if it is a search result that is no longer active.
  */
-export function alertRow(id, columns, isWide, isNew, ended) {
-  const alert = ended ?? state.alerts.get(id);
-  // The alert ended while the user was interacting with the list. Keep a placeholder so that no row moves.
+export function alertRow(id, alert, columns, isWide, isNew) {
+  // The alert was removed while the user was interacting with the list. Keep a placeholder so that no row moves.
   if (!alert) {
     return h(
       'tr',
       { 'data-id': id, class: 'ended' },
+      h('td', { class: 'pick' }),
       h('td', { class: 'age' }, t('board.ended')),
       h(
         'th',
@@ -125,10 +152,15 @@ export function alertRow(id, columns, isWide, isNew, ended) {
   const text = textOf(alert);
   const prefix = t('board.rowLabel', { severity: label('severity', alert.severity), member: nameOf(alert.owner) });
   const categories = [label('kind', alert.kind), ...alert.sectors.map(sector => label('sector', sector))];
-  const status = label('alertStatus', alert.status === 'active' ? 'expired' : alert.status);
+  const ended = statusOf(alert) !== 'active';
   return h(
     'tr',
     { 'data-id': id, class: `${ended ? 'ended' : alert.severity}${alert.exercise ? ' exercise' : ''}` },
+    h(
+      'td',
+      { class: 'pick' },
+      h('label', h('input', { type: 'checkbox', 'aria-label': t('selection.row', { code: alert.code }) })),
+    ),
     h(
       'td',
       { class: 'age' },
@@ -148,14 +180,15 @@ export function alertRow(id, columns, isWide, isNew, ended) {
       h(
         'small',
         categories.join(' · '),
-        ended?.exercise && h('b', { class: 'tag' }, t('form.exercise', { name: ended.exercise.name })),
-        tags(alert, text.isForeign),
+        ended && alert.exercise && h('b', { class: 'tag' }, t('form.exercise', { name: alert.exercise.name })),
+        tags(alert, text),
         h('span', { class: 'code' }, alert.code),
       ),
+      duplicates(alert.same_item ?? []),
     ),
     isWide && latestResponseCell(alert),
     ended
-      ? h('td', { class: 'cell', colspan: columns.length }, h('b', status))
+      ? h('td', { class: 'cell', colspan: columns.length }, h('b', label('alertStatus', statusOf(alert))))
       : columns.map(member => statusCell(alert, member)),
   );
 }
@@ -167,6 +200,7 @@ export function alertRow(id, columns, isWide, isNew, ended) {
  */
 export function patchRow(row, updated) {
   row.className = updated.className;
+  updated.querySelector('details')?.toggleAttribute('open', row.querySelector('details[open]') !== null);
   const cells = /** @type {HTMLElement[]} */ ([...updated.children]);
   for (const [index, next] of cells.entries()) {
     const old = /** @type {HTMLElement | undefined} */ (row.children[index]);

@@ -1,7 +1,7 @@
-// The board: active alerts by severity and age, with their status at each member. A search also lists ended alerts.
+// The board: the attention list, and one page of alerts with their status at each member.
 
 import state, {
-  bySeverityAndAge,
+  byUrgency,
   connectionOf,
   isObserver,
   isUnacknowledged,
@@ -10,34 +10,44 @@ import state, {
   nameOf,
   ownMember,
   readOnlyReason,
+  statusOf,
   unreachableLabel,
+  updated,
 } from './state.js';
-import { closestTo, h, kbd, patch, setChildren, srOnly } from './dom.js';
+import { closestTo, h, kbd, patch, reorder, required, setChildren, srOnly } from './dom.js';
 import { openResponseDialog } from './alert-dialogs.js';
+import { attentionPanel } from './attention-list.js';
+import { selectionBar } from './board-actions.js';
+import { boardPage } from './board-page.js';
 import { alertRow, columnClass, describeCell, patchRow } from './board-row.js';
-import { SEVERITIES } from './enums.js';
-import { clearFilters, filters, isFiltered, matches, toolbar } from './filters.js';
-import { formatNumber, label, t } from './i18n.js';
+import { boardToolbar } from './board-toolbar.js';
+import {
+  boardHash,
+  boardQuery,
+  clearFilters,
+  filterCount,
+  filters,
+  isSearching,
+  matches,
+  needsScan,
+  readFilters,
+} from './filters.js';
+import { label, t } from './i18n.js';
 import { MEMBER_STATUSES, severityIcon, statusIcon, statusLabel } from './icons.js';
 import { textOf } from './language.js';
 import { liveSearch } from './search.js';
 import { searchSummary } from './search-summary.js';
 import { formatTime, now } from './time.js';
 import { announce, toast } from './toast.js';
-import { virtualTable } from './virtual-table.js';
 
 /** Delay before new alerts are inserted, once the pointer and the focus have left the list. */
 const INSERT_DELAY_MS = 2500;
 /** How long an inserted alert is marked as new. */
 const NEW_BADGE_MS = 20000;
-// Heights in rem. They must match style.css.
-const ROW_REM = 3.15;
-const GROUP_REM = 2.3;
-const HEADER_REM = 2.7;
 
 const wide = matchMedia('(min-width: 1800px)');
 /**
- * ID of the selected alert. It is kept here so that the selection survives a visit to another view.
+ * ID of the current alert. It is kept here so that it survives a visit to another view.
  * @type {string | null}
  */
 let current = null;
@@ -52,53 +62,62 @@ const legend = () => [
 ];
 
 /**
- * Opens the board. `search` is the search field in the header, which is cleared together with the filters.
  * @param {HTMLElement} main
- * @param {unknown} _
- * @param {HTMLInputElement} search
+ * @param {Route} route
  * @returns {View}
  */
-export function openBoard(main, _, search) {
+export function openBoard(main, { parameters, search }) {
   const columns = members();
   /**
-   * Alerts that arrived while the user was interacting with the list, and are not inserted yet.
-   * @type {Set<string>}
+   * The alerts in the table. While the user interacts with it, they are updated but neither added, moved nor removed.
+   * The value is null for an alert that can no longer be read.
+   * @type {Map<string, Alert | null>}
    */
-  const deferred = new Set();
+  let shown = new Map();
+  /**
+   * The row of each alert in `shown`, and the version from which it was rendered.
+   * @type {Map<string, { element: HTMLElement, alert: Alert | null }>}
+   */
+  const rows = new Map();
+  /** @type {Set<string>} */
+  let selected = new Set();
   /** @type {Set<string>} */
   const recent = new Set();
+  let hadNextPage = false;
   let isPointerInside = false;
+  let needsFocus = true;
   let insertTimer = 0;
   let connectivity = connectivityKey();
 
   const readout = h('p', { class: 'readout', 'aria-hidden': 'true' }, legend());
-  const scroll = h('div', { class: 'scroll' });
   const empty = h('div', { class: 'empty' });
-  const arrivals = h('button', { hidden: true, onclick: () => insertDeferred() });
-  const head = h('thead');
-  const widths = h('colgroup');
-  const list = virtualTable(scroll, widths, head);
-  const tools = toolbar(arrivals, render);
+  const footer = h('div');
+  const arrivals = h('button', { hidden: true, onclick: () => layOut() });
+  const [widths, head, body] = [h('colgroup'), h('thead'), h('tbody')];
+  const table = h('table', widths, head, body);
+  const scroll = h('div', { class: 'scroll' }, table, empty, footer);
+  const attention = attentionPanel();
+  const tools = boardToolbar(arrivals, changeFilters, resetFilters);
+  const actions = selectionBar(() => shownAlerts().filter(alert => selected.has(alert.id)), setSelection);
   const summary = searchSummary();
-  const found = liveSearch(isRepeat => {
-    // A repeated search must not move the rows under the pointer.
-    if (isRepeat && isInteracting() && !list.table.hidden && found.result) return;
-    render();
-    refreshRows();
-    if (!isRepeat && found.result) announce(t('search.found', { count: ids().length }));
+  const page = boardPage(isNew => {
+    render(isNew);
+    if (isNew && needsFocus && document.activeElement === main) focusCurrent();
+    if (isNew) needsFocus = false;
   });
-  const isSearching = () => filters.text.trim() !== '';
+  const found = liveSearch(isRepeat => {
+    render(!isRepeat);
+    if (!isRepeat && found.result) announce(t('search.found', { count: shown.size }));
+  });
   const board = h(
     'section',
     { class: 'board', 'data-label': 'green' },
-    h('h1', { class: 'sr' }, t('board.title')),
     h('div', tools.element, summary.element),
     scroll,
-    readout,
+    h('div', actions.element, readout),
   );
-  list.table.style.setProperty('--members', String(columns.length));
-  scroll.append(list.table, empty);
-  setChildren(main, board);
+  table.style.setProperty('--members', String(columns.length));
+  setChildren(main, h('div', { class: 'desk' }, h('h1', { class: 'sr' }, t('board.title')), attention.element, board));
 
   /** Summarises the state that affects every row. All rows are rendered again only when this changes. */
   function connectivityKey() {
@@ -129,7 +148,7 @@ export function openBoard(main, _, search) {
     };
     patch(
       widths,
-      ['age', 'title', wide.matches && 'latest', ...columns.map(width)]
+      ['pick', 'age', 'title', wide.matches && 'latest', ...columns.map(width)]
         .filter(Boolean)
         .map(name => h('col', { class: name })),
     );
@@ -137,6 +156,7 @@ export function openBoard(main, _, search) {
       head,
       h(
         'tr',
+        h('td', { class: 'pick' }, h('label', h('input', { type: 'checkbox', 'aria-label': t('selection.all') }))),
         h('th', { scope: 'col', class: 'age' }, t('board.age')),
         h('th', { scope: 'col' }, t('board.alert')),
         wide.matches && h('th', { scope: 'col' }, t('board.latestResponse')),
@@ -152,119 +172,212 @@ export function openBoard(main, _, search) {
     );
   }
 
-  /** @param {string} id */
-  const buildRow = id => alertRow(id, columns, wide.matches, recent.has(id), found.result?.ended.get(id));
-  /** @param {HTMLElement} row */
-  const markRow = row => {
-    row.classList.toggle('current', row.dataset.id === current);
-    return row;
-  };
-  /**
-   * @param {string} className
-   * @param {Child} title
-   * @param {number} count
-   */
-  const headingRow = (className, title, count) =>
-    h(
-      'tr',
-      { class: className },
-      h(
-        'th',
-        { colspan: columns.length + (wide.matches ? 3 : 2), scope: 'colgroup' },
-        title,
-        h('i', formatNumber(count)),
-      ),
-    );
-  /**
-   * @param {Alert[]} alerts
-   * @param {number} count
-   */
-  const groupRow = ([{ severity, exercise }], count) =>
-    exercise
-      ? headingRow('group exercise', h('span', t('board.exerciseGroup', { name: exercise.name })), count)
-      : headingRow('group', [severityIcon(severity), h('span', label('severity', severity))], count);
+  const shownAlerts = () => [...shown.values()].filter(alert => alert !== null);
 
-  const insertedAlerts = () => [...state.alerts.values()].filter(alert => !deferred.has(alert.id));
-
-  /** @param {Alert} alert */
-  const tableRow = ({ id }) => ({ id, height: ROW_REM, build: () => markRow(buildRow(id)) });
-
-  function endedRows() {
-    const alerts = [...(found.result?.ended.values() ?? [])].filter(matches);
-    if (!alerts.length) return [];
-    const build = () => headingRow('group', h('span', t('search.ended')), alerts.length);
-    return [{ id: `ended ${alerts.length}`, height: GROUP_REM, build }, ...alerts.map(tableRow)];
+  /** Returns the alerts that the table should list, in order. */
+  function listedAlerts() {
+    if (!isSearching()) return [...page.alerts.values()];
+    /** @param {Alert} alert */
+    const hasEnded = alert => Number(statusOf(alert) !== 'active');
+    return [...(found.result?.alerts.values() ?? [])]
+      .filter(matches)
+      .sort((a, b) => hasEnded(a) - hasEnded(b) || byUrgency(a, b));
   }
 
-  function activeRows() {
-    /** @param {Alert} alert */
-    const isFound = ({ id }) => !isSearching() || (found.result?.ids.has(id) && !found.result.ended.has(id));
-    const alerts = insertedAlerts().filter(isFound).filter(matches).sort(bySeverityAndAge);
-    /** @param {Alert} alert */
-    const groupOf = alert => alert.exercise?.name ?? alert.severity;
-    return [...new Set([...SEVERITIES, ...alerts.map(groupOf)])].flatMap(name => {
-      const group = alerts.filter(alert => groupOf(alert) === name);
-      if (!group.length) return [];
-      // The count is part of the ID, so that the heading is rebuilt when the count changes.
-      const title = { id: `${name} ${group.length}`, height: GROUP_REM, build: () => groupRow(group, group.length) };
-      return [title, ...group.map(tableRow)];
-    });
+  /**
+   * Renders the rows whose alerts have changed, and those that `isStale` selects.
+   * @param {(id: string) => boolean} [isStale]
+   */
+  function renderRows(isStale) {
+    for (const [id, alert] of shown) {
+      const row = rows.get(id);
+      if (row?.alert === alert && !isStale?.(id)) continue;
+      const element = alertRow(id, alert, columns, wide.matches, recent.has(id));
+      if (row) patchRow(row.element, element);
+      rows.set(id, { element: row?.element ?? element, alert });
+    }
+    renderSelection();
   }
 
-  /** Filters, sorts and renders the whole list. */
-  function render() {
+  function renderSelection() {
+    for (const [id, { element }] of rows) {
+      element.classList.toggle('current', id === current);
+      const box = element.querySelector('input');
+      if (box) box.checked = selected.has(id);
+    }
+    const checked = selected.size > 0 && selected.size === shown.size;
+    Object.assign(required(head.querySelector('input')), { checked, indeterminate: selected.size > 0 && !checked });
+    actions.render();
+  }
+
+  /** @param {string[]} ids */
+  function setSelection(ids) {
+    selected = new Set(ids.filter(id => shown.has(id)));
+    renderSelection();
+    scheduleInsert();
+  }
+
+  /** @param {string | null | undefined} id */
+  function toggle(id) {
+    if (id) setSelection(selected.has(id) ? [...selected].filter(other => other !== id) : [...selected, id]);
+  }
+
+  /**
+   * Renders the heading of the group that an alert belongs to.
+   * @param {Alert} alert
+   */
+  function headingRow(alert) {
+    const { exercise, severity } = alert;
+    const hasEnded = statusOf(alert) !== 'active';
+    const isExercise = exercise && !(hasEnded && isSearching());
+    const title = isExercise
+      ? h('span', t('board.exerciseGroup', { name: exercise.name }))
+      : hasEnded
+        ? h('span', t('search.ended'))
+        : [severityIcon(severity), h('span', label('severity', severity)), h('i', label('class', alert.class))];
+    const colspan = columns.length + (wide.matches ? 4 : 3);
+    return h('tr', { class: isExercise ? 'group exercise' : 'group' }, h('th', { colspan, scope: 'colgroup' }, title));
+  }
+
+  /** Returns the listed alerts that are not in the table yet, except those that moved up from the next page. */
+  function deferredAlerts() {
+    const alerts = listedAlerts();
+    const end = hadNextPage ? alerts.findLastIndex(alert => shown.has(alert.id) && !alert.exercise) : Infinity;
+    return alerts.filter((alert, index) => !shown.has(alert.id) && (index < end || alert.exercise));
+  }
+
+  /** Adds, moves and removes rows to match the listed alerts. `isNew` is true for another page or query. */
+  function layOut(isNew = false) {
+    clearTimeout(insertTimer);
+    const added = isNew ? [] : deferredAlerts().map(alert => alert.id);
+    for (const id of added) recent.add(id);
+    if (added.length) {
+      setTimeout(() => {
+        for (const id of added) recent.delete(id);
+        renderRows(id => added.includes(id));
+      }, NEW_BADGE_MS);
+    }
+    const alerts = listedAlerts();
+    shown = new Map(alerts.map(alert => [alert.id, alert]));
+    // An action must never apply to a row that the user cannot see.
+    selected = new Set([...selected].filter(id => shown.has(id)));
+    for (const id of rows.keys()) if (!shown.has(id)) rows.delete(id);
+    [hadNextPage, state.boardOrder] = [page.next !== null, [...shown.keys()]];
     renderHead();
-    found.setQuery(filters);
+    renderRows();
+    let group = '';
+    const elements = alerts.flatMap(alert => {
+      const key = [alert.exercise?.name, statusOf(alert) === 'active' && [alert.class, alert.severity]];
+      const previous = group;
+      group = String(alert.exercise && !isSearching() ? key[0] : key);
+      return [...(group === previous ? [] : [headingRow(alert)]), required(rows.get(alert.id)).element];
+    });
+    reorder(body, elements);
+    table.hidden = alerts.length === 0;
+    renderControls();
+  }
+
+  /** Renders the listed alerts. Unless they are a new page or query, no row moves while the user is interacting. */
+  function render(isNew = false) {
+    if (isNew || !shown.size || !isInteracting()) return layOut(isNew);
+    for (const alert of listedAlerts()) if (shown.has(alert.id)) shown.set(alert.id, alert);
+    renderHead();
+    renderRows();
+    renderControls();
+  }
+
+  function renderControls() {
+    tools.render();
     summary.render(found);
-    list.setRows([...activeRows(), ...endedRows()]);
-    list.table.hidden = list.rows().length === 0;
+    renderArrivals();
     patch(empty, emptyState());
-    tools.render(insertedAlerts());
+    patch(footer, !isSearching() && pager());
+  }
+
+  function pager() {
+    const { offset, size, total, next, error } = page;
+    const [first, last] = [offset + 1, offset + size];
+    /** @param {number} step */
+    const turn = step => {
+      page.open(step);
+      restart();
+      main.focus({ preventScroll: true });
+    };
+    return [
+      error && h('p', { class: 'problem', role: 'alert' }, t('board.failed', { reason: error })),
+      page.hasMoreExercises && h('p', { class: 'hint' }, t('board.moreExercises')),
+      (next || page.hasPrevious()) &&
+        h(
+          'p',
+          { class: 'pager' },
+          h(
+            'span',
+            page.isLoaded &&
+              size > 0 &&
+              (needsScan()
+                ? t('board.scanned', { first, last, total })
+                : // With the filter for unacknowledged alerts, the node may count only some of the matches.
+                  t('pager.range', { first, last, total: Math.max(total, last) })),
+          ),
+          h('button', { disabled: !page.hasPrevious(), onclick: () => turn(-1) }, t('pager.previous')),
+          h('button', { disabled: !next, onclick: () => turn(1) }, t('pager.next')),
+        ),
+    ];
   }
 
   function emptyState() {
-    if (!list.table.hidden) return null;
-    if (!state.isLoaded) return h('p', t('board.loading'));
-    const showAll = () => {
-      clearFilters();
-      search.value = '';
-      render();
-    };
-    if (found.error) return null;
+    if (!table.hidden || found.error || page.error) return null;
     if (isSearching() && (!found.result || found.result.isBehind)) return h('p', t('search.searching'));
-    if (isFiltered())
+    if (!isSearching() && !page.isLoaded) return h('p', t('board.loading'));
+    if (isSearching() || filterCount())
       return [
         h('p', isSearching() ? t('search.noMatches') : t('board.noMatches')),
-        h('button', { onclick: showAll }, t('board.clearFilters')),
+        h('button', { onclick: () => resetFilters(filters.view) }, t('board.clearFilters')),
       ];
     return [h('p', t('board.empty')), h('p', t('board.upToDate', { time: formatTime(now()) }))];
   }
 
-  /**
-   * Updates rendered rows without moving them.
-   * @param {Iterable<string>} [ids]
-   */
-  function refreshRows(ids = list.rendered.keys()) {
-    for (const id of ids) {
-      const row = list.rendered.get(id);
-      if (row?.dataset.id) {
-        patchRow(row, buildRow(id));
-        markRow(row);
-      }
-    }
+  /** Empties the table for another page or query. */
+  function restart() {
+    selected.clear();
+    scroll.scrollTop = 0;
+    layOut(true);
   }
 
-  // Defer new alerts while the user points at or has focused a row, so that a click cannot hit the wrong alert.
+  function applyFilters() {
+    found.setQuery(isSearching() ? { text: filters.text, scope: boardQuery() } : null);
+    if (isSearching()) page.close();
+    else page.open();
+    restart();
+  }
+
+  function changeFilters() {
+    if (location.hash !== boardHash()) history.pushState(null, '', boardHash());
+    applyFilters();
+  }
+
+  /** @param {string} view */
+  function resetFilters(view) {
+    clearFilters(view);
+    search.value = '';
+    changeFilters();
+  }
+
+  // Defer new alerts while the user points at, has focused or has selected a row, so that no action hits another alert.
   const isInteracting = () =>
-    isPointerInside || scroll.contains(document.activeElement) || document.querySelector('dialog[open]') !== null;
+    isPointerInside ||
+    selected.size > 0 ||
+    table.contains(document.activeElement) ||
+    document.querySelector('dialog[open]') !== null;
 
   function renderArrivals() {
-    const alerts = [...deferred].flatMap(id => state.alerts.get(id) ?? []).sort(bySeverityAndAge);
+    const alerts = deferredAlerts();
     arrivals.hidden = alerts.length === 0;
+    arrivals.className = '';
     if (!alerts.length) return;
     const [{ severity, owner, exercise }] = alerts;
     arrivals.className = `arrivals ${exercise ? 'exercise' : severity}`;
-    setChildren(
+    patch(
       arrivals,
       severityIcon(severity),
       h('b', t('board.newAlerts', { count: alerts.length })),
@@ -273,37 +386,21 @@ export function openBoard(main, _, search) {
     );
   }
 
-  /** Inserts the deferred alerts. */
-  function insertDeferred() {
-    clearTimeout(insertTimer);
-    const ids = [...deferred];
-    deferred.clear();
-    if (ids.length) {
-      for (const id of ids) recent.add(id);
-      setTimeout(() => {
-        for (const id of ids) recent.delete(id);
-        refreshRows(ids);
-      }, NEW_BADGE_MS);
-    }
-    renderArrivals();
-    render();
-  }
-
   function scheduleInsert() {
     clearTimeout(insertTimer);
-    insertTimer = setTimeout(() => {
-      if (!isInteracting()) insertDeferred();
-    }, INSERT_DELAY_MS);
+    insertTimer = setTimeout(() => board.isConnected && render(), INSERT_DELAY_MS);
   }
 
   /**
-   * Announces the most severe new alert to screen readers. A flash alert interrupts the current speech.
-   * @param {string[]} ids
+   * Announces the most urgent new alert to screen readers. A flash alert interrupts the current speech.
+   * @param {Changes} changes
    */
-  function announceArrivals(ids) {
-    const alerts = ids.flatMap(id => state.alerts.get(id) ?? []).filter(alert => alert.owner !== ownMember());
-    if (!alerts.length) return;
-    const [first, ...more] = alerts.sort(bySeverityAndAge);
+  function announceArrivals(changes) {
+    const [first, ...more] = [...changes.arrived]
+      .flatMap(id => changes.alerts.get(id) ?? [])
+      .filter(alert => alert.owner !== ownMember() && alert.class !== 'bulk')
+      .sort(byUrgency);
+    if (!first) return;
     const [member, { title }] = [nameOf(first.owner), textOf(first)];
     const sentences = [
       first.exercise
@@ -316,51 +413,49 @@ export function openBoard(main, _, search) {
 
   /** @param {Changes} changes */
   function update(changes) {
-    for (const id of changes.arrived) deferred.add(id);
-    for (const id of deferred) if (!state.alerts.has(id)) deferred.delete(id);
-    announceArrivals([...changes.arrived]);
-    if (changes.alerts.size || changes.arrived.size || changes.isReloaded) found.refresh();
+    page.update(changes);
+    found.update(changes);
+    announceArrivals(changes);
+    for (const [id, before] of shown) {
+      const alert = changes.alerts.get(id);
+      if (alert !== undefined) shown.set(id, alert && updated(before, alert));
+    }
     const before = connectivity;
     connectivity = connectivityKey();
-    refreshRows(connectivity === before && !changes.isReloaded ? changes.alerts : undefined);
-    if (!isInteracting()) return insertDeferred();
-    renderHead();
-    renderArrivals();
-    tools.render(insertedAlerts());
-  }
-
-  const ids = () =>
-    list
-      .rows()
-      .filter(row => row.height === ROW_REM)
-      .map(row => row.id);
-  /** @param {string} id */
-  const focusRow = id => list.reveal(id, HEADER_REM)?.querySelector('a')?.focus({ preventScroll: true });
-  const focusCurrent = () => {
-    if (current) focusRow(current);
-  };
-
-  /** @param {number} step */
-  function move(step) {
-    const rows = ids();
-    const at = current ? rows.indexOf(current) : -1;
-    if (rows.length) focusRow(rows[at < 0 ? 0 : Math.min(rows.length - 1, Math.max(0, at + step))]);
+    const affectsAll = connectivity !== before || changes.isClaims;
+    render();
+    if (affectsAll || changes.attention) renderRows(id => affectsAll || Boolean(changes.attention?.has(id)));
+    if (affectsAll || changes.attention) attention.render();
   }
 
   /** @param {string | null} id */
-  function select(id) {
-    current = id;
-    for (const row of list.rendered.values()) if (row.dataset.id) markRow(row);
+  function focusRow(id) {
+    const row = rows.get(id ?? '')?.element;
+    row?.querySelector('a')?.focus({ preventScroll: true });
+    row?.scrollIntoView({ block: 'nearest' });
+  }
+  const focusCurrent = () => focusRow(current);
+
+  /** @param {number} step */
+  function move(step) {
+    const ids = [...shown.keys()];
+    const at = current ? ids.indexOf(current) : -1;
+    if (ids.length) focusRow(ids[at < 0 ? 0 : Math.min(ids.length - 1, Math.max(0, at + step))]);
   }
 
-  /** Opens the response dialog for the selected alert, or else for the first unacknowledged one. */
+  /** @param {string | null} id */
+  function setCurrent(id) {
+    current = id;
+    renderSelection();
+  }
+
+  /** Opens the response dialog for the current alert, or else for the first unacknowledged one. */
   function respond() {
-    // Otherwise the dialog would open for another alert than the selected one.
-    if (found.result?.ended.has(current ?? '')) return toast(t('board.inactive'));
-    const alerts = ids().flatMap(id => state.alerts.get(id) ?? []);
-    // A filter may have hidden the selected alert.
-    const selected = alerts.find(alert => alert.id === current);
-    openResponseDialog(selected ?? alerts.find(isUnacknowledged) ?? alerts[0], focusCurrent);
+    // The current alert is undefined if a filter has hidden it.
+    const active = shownAlerts().filter(alert => statusOf(alert) === 'active');
+    const alert = shown.get(current ?? '');
+    if (alert !== undefined && !active.some(other => other === alert)) return toast(t('board.inactive'));
+    openResponseDialog(alert ?? active.find(isUnacknowledged) ?? active[0], focusCurrent);
   }
 
   /** @type {HTMLElement | null} */
@@ -369,7 +464,7 @@ export function openBoard(main, _, search) {
   function showCellDetails(target) {
     if (target === describedCell) return;
     describedCell = target;
-    const alert = state.alerts.get(target?.closest('tr')?.dataset.id ?? '');
+    const alert = shown.get(target?.closest('tr')?.dataset.id ?? '');
     const member = target?.dataset.member;
     setChildren(readout, alert && member ? describeCell(alert, member) : legend());
   }
@@ -377,21 +472,28 @@ export function openBoard(main, _, search) {
   /** @param {Event} event */
   function onClick(event) {
     const id = closestTo(event, 'tr[data-id]')?.dataset.id;
-    if (!id || closestTo(event, 'a')) return;
+    if (!id || closestTo(event, 'a, details, .pick')) return;
     if (!closestTo(event, '.ack')) {
       location.hash = `#/alert/${id}`;
       return;
     }
-    select(id);
+    setCurrent(id);
     respond();
   }
 
   const onWidthChange = () => {
-    refreshRows();
-    render();
+    rows.clear();
+    layOut();
   };
-  scroll.addEventListener('focusin', event => select(closestTo(event, 'tr')?.dataset.id ?? current));
-  scroll.addEventListener('focusout', scheduleInsert);
+  table.addEventListener('focusin', event => {
+    const id = closestTo(event, 'tr')?.dataset.id;
+    if (id && id !== current) setCurrent(id);
+  });
+  table.addEventListener('focusout', scheduleInsert);
+  table.addEventListener('change', event => {
+    if (closestTo(event, 'thead')) setSelection(selected.size ? [] : [...shown.keys()]);
+    else toggle(closestTo(event, 'tr')?.dataset.id);
+  });
   scroll.addEventListener('pointerenter', () => {
     isPointerInside = true;
   });
@@ -403,7 +505,8 @@ export function openBoard(main, _, search) {
   scroll.addEventListener('pointermove', event => showCellDetails(closestTo(event, 'td.cell')));
   scroll.addEventListener('click', onClick);
   wide.addEventListener('change', onWidthChange);
-  render();
+  readFilters(parameters);
+  applyFilters();
 
   return {
     title: t('board.title'),
@@ -414,28 +517,35 @@ export function openBoard(main, _, search) {
       ArrowDown: () => move(1),
       ArrowUp: () => move(-1),
       a: respond,
+      x: () => toggle(current),
       n: () => {
-        insertDeferred();
+        layOut();
         focusCurrent();
       },
       Escape: () => {
         if (document.activeElement instanceof HTMLElement) document.activeElement.blur();
-        select(null);
+        current = null;
+        setSelection([]);
       },
     },
     searchText: filters.text,
     search: text => {
       filters.text = text;
-      render();
+      applyFilters();
     },
     update,
-    tick: () => refreshRows(),
+    tick: () => {
+      renderRows(() => true);
+      attention.render();
+      // No event tells that an alert has left the period.
+      if (filters.since) page.refresh();
+    },
     focus: focusCurrent,
     close: () => {
       clearTimeout(insertTimer);
       wide.removeEventListener('change', onWidthChange);
       found.setQuery(null);
-      list.close();
+      page.close();
     },
   };
 }

@@ -1,6 +1,8 @@
 // Modal dialogs, and the error line used in dialogs and forms.
 
-import { h } from './dom.js';
+import { h, setChildren } from './dom.js';
+import { isStaleWrite, messageOf } from './api.js';
+import { t } from './i18n.js';
 
 /**
  * Shows a modal dialog. When it closes, it is removed from the document and `onClose` runs.
@@ -21,3 +23,49 @@ export function openDialog(props, children, onClose) {
 
 /** Creates an empty live region. Screen readers announce an error as soon as it is inserted. */
 export const errorLine = () => h('p', { class: 'problem', role: 'alert' });
+
+/**
+ * Asks for confirmation. Resolves to true if the user chooses the button `action`.
+ * @param {string} question
+ * @param {string} action
+ * @param {Child} details
+ * @returns {Promise<boolean>}
+ */
+export const confirmAction = (question, action, details) =>
+  new Promise(resolve => {
+    const dialog = openDialog(
+      { class: 'prompt', 'aria-label': question },
+      [
+        h('h2', question),
+        details,
+        h(
+          'p',
+          { class: 'reason' },
+          h('button', { onclick: () => dialog.close() }, t('common.back')),
+          h('button', { class: 'primary', onclick: () => dialog.close('yes') }, action),
+        ),
+      ],
+      () => resolve(dialog.returnValue === 'yes'),
+    );
+  });
+
+/**
+ * Runs `write` and closes the dialog. If it fails, the dialog stays open and shows the error.
+ * @param {HTMLDialogElement} dialog
+ * @param {HTMLElement} problem
+ * @param {() => Promise<void>} write
+ * @param {string} [staleMessage] The error for a record that another user has changed.
+ */
+export async function submit(dialog, problem, write, staleMessage = t('end.stale')) {
+  if (dialog.classList.contains('busy')) return;
+  dialog.classList.add('busy');
+  setChildren(problem);
+  try {
+    await write();
+    dialog.close();
+  } catch (error) {
+    setChildren(problem, isStaleWrite(error) ? staleMessage : messageOf(error));
+  } finally {
+    dialog.classList.remove('busy');
+  }
+}

@@ -19,6 +19,7 @@ const FIELDS = {
   certainty: null,
   countries: [],
   vulnerabilities: [],
+  related: [],
   lang: '',
   expires: '',
   audience: [],
@@ -56,7 +57,9 @@ const valuesOf = alert =>
 export function openDraft(id, alert, etag) {
   const saved = /** @type {Draft | null} */ (loadItem(storageKey(id)));
   const additions = { pasted: '', indicators: [] };
-  if (saved) return { ...additions, ...saved };
+  // A draft that an earlier version of the console saved lacks the newer fields.
+  if (saved)
+    return { ...additions, ...saved, base: { ...FIELDS, ...saved.base }, values: { ...FIELDS, ...saved.values } };
   const base = alert ? valuesOf(alert) : structuredClone(FIELDS);
   return { id, etag, base, values: structuredClone(base), key: '', sent: null, ...additions };
 }

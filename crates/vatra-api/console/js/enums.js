@@ -2,6 +2,9 @@
 
 /** @type {Api<'Severity'>[]} */
 export const SEVERITIES = ['extreme', 'severe', 'moderate', 'minor', 'unknown'];
+/** @type {Api<'Class'>[]} */
+export const CLASSES = ['flash', 'priority', 'routine', 'bulk'];
+export const STATUSES = ['active', 'resolved', 'superseded', 'cancelled', 'expired'];
 /** @type {Tlp[]} */
 export const TLP_LEVELS = ['clear', 'green', 'amber', 'amber+strict', 'red'];
 /**
@@ -50,4 +53,10 @@ export const OUTLOOKS = ['improving', 'stable', 'worsening'];
 export const ASSISTANCE = ['requested', 'offered', 'none'];
 /** @type {Api<'SightingKind'>[]} */
 export const SIGHTING_KINDS = ['seen', 'true-positive', 'false-positive', 'not-seen'];
+/** @type {Api<'ContactRole'>[]} */
+export const CONTACT_ROLES = ['duty-officer', 'crisis', 'head', 'liaison', 'technical', 'press', 'exercise'];
+/** @type {Api<'PhoneUsage'>[]} */
+export const PHONE_USAGES = ['voice', 'emergency', 'mobile', 'satellite', 'fax'];
+/** @type {Api<'ShiftDuty'>[]} */
+export const SHIFT_DUTIES = ['primary', 'backup'];
 export const ROLES = ['subscriber', 'contributor', 'operator', 'admin'];

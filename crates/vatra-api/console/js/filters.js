@@ -1,9 +1,8 @@
-// The board's filters and toolbar.
+// The board's views and filters. They are stored in the URL, and applied by the node wherever it supports them.
 
-import { isUnacknowledged, members, nameOf, readOnlyReason } from './state.js';
-import { h, kbd, patch } from './dom.js';
-import { SECTORS } from './enums.js';
-import { formatNumber, label, t } from './i18n.js';
+import state, { isUnacknowledged, members, ownMember, statusOf } from './state.js';
+import { CLASSES, KINDS, SECTORS, SEVERITIES, STATUSES, TLP_LEVELS } from './enums.js';
+import { HOUR_MS, now } from './time.js';
 
 /**
  * @template {keyof Api<'ResponseView'>} Field
@@ -13,116 +12,141 @@ import { formatNumber, label, t } from './i18n.js';
  */
 const anyResponse = (field, value) => alert =>
   Object.values(alert.responses).some(response => response[field] === value);
-/** @type {Record<string, [name: string, test: (alert: Alert) => boolean]>} */
-const QUICK_FILTERS = {
-  all: [t('filter.all'), () => true],
-  unacknowledged: [t('filter.unacknowledged'), isUnacknowledged],
-  affected: [t('filter.affected'), anyResponse('assessment', 'affected')],
-  assistance: [t('filter.assistance'), anyResponse('assistance', 'requested')],
-  conflicts: [t('filter.conflicts'), alert => Object.keys(alert.conflicts).length > 0 || alert.cancel_disputed],
+/** @type {Record<string, (alert: Alert) => boolean>} */
+const RESPONSE_FILTERS = {
+  unacknowledged: isUnacknowledged,
+  affected: anyResponse('assessment', 'affected'),
+  assistance: anyResponse('assistance', 'requested'),
+  conflicts: alert => Object.keys(alert.conflicts).length > 0 || alert.cancel_disputed,
 };
-const DEFAULTS = { quick: 'all', sector: '', owner: '', text: '' };
+/** @type {Record<string, number>} */
+const PERIOD_HOURS = { '1h': 1, '12h': 12, '24h': 24, '7d': 7 * 24, '30d': 30 * 24 };
 
-/** The active filters. They are kept here so that they survive a visit to another view. */
-export const filters = { ...DEFAULTS };
-export const isFiltered = () =>
-  Object.entries(DEFAULTS).some(([name, value]) => filters[/** @type {keyof typeof DEFAULTS} */ (name)] !== value);
-export const clearFilters = () => Object.assign(filters, DEFAULTS);
+/** Returns the valid values of each filter. */
+export const filterOptions = () => ({
+  view: ['feeds', 'ended'],
+  show: Object.keys(RESPONSE_FILTERS),
+  severity: SEVERITIES.slice(0, -1),
+  kind: KINDS,
+  class: CLASSES,
+  tlp: TLP_LEVELS,
+  status: STATUSES,
+  since: Object.keys(PERIOD_HOURS),
+  sector: SECTORS,
+  owner: members(),
+  realm: ['exercise'],
+});
+
+/** @type {Record<FilterName, string>} */
+const NONE = {
+  view: '',
+  show: '',
+  severity: '',
+  kind: '',
+  class: '',
+  tlp: '',
+  status: '',
+  since: '',
+  sector: '',
+  owner: '',
+  realm: '',
+};
+const NAMES = /** @type {FilterName[]} */ (Object.keys(NONE));
+
+/** The active filters. The search text is not in the URL, because the browser's history would keep it. */
+export const filters = { ...NONE, text: '' };
+export const isSearching = () => filters.text.trim() !== '';
+export const filterCount = () => NAMES.filter(name => name !== 'view' && filters[name]).length;
+export const clearFilters = (view = '') => Object.assign(filters, NONE, { view, text: '' });
+
+/** Returns the fragment of the URL that opens the board with the current filters. */
+export function boardHash() {
+  const query = new URLSearchParams(NAMES.filter(name => filters[name]).map(name => [name, filters[name]])).toString();
+  return `#/board${query && `?${query}`}`;
+}
+
+/**
+ * Sets the filters from the parameters of a URL. Invalid values are ignored.
+ * @param {URLSearchParams} parameters
+ */
+export function readFilters(parameters) {
+  const options = filterOptions();
+  for (const name of NAMES) filters[name] = options[name].find(value => value === parameters.get(name)) ?? '';
+}
 
 /**
  * Opens the board with the results for `text`.
  * @param {string} text
  */
 export function searchBoard(text) {
-  Object.assign(filters, DEFAULTS, { text });
+  Object.assign(filters, NONE, { text });
   location.hash = '#/board';
 }
 
+/** @returns {string[]} */
+function listedClasses() {
+  if (filters.class) return [filters.class];
+  // A search covers all views.
+  return CLASSES.filter(name => isSearching() || (name === 'bulk') === (filters.view === 'feeds'));
+}
+
+/** @returns {string[]} */
+function listedStatuses() {
+  if (filters.status) return [filters.status];
+  return STATUSES.filter(name => isSearching() || (name !== 'active') === (filters.view === 'ended'));
+}
+
+/** Returns true if the node cannot apply one of the filters, so that the console must examine its results. */
+export const needsScan = () => filters.show !== '' && filters.show !== 'unacknowledged';
+
 /**
- * Applies the toolbar's filters. The node matches the search text.
- * @param {Alert} alert
+ * Returns the parameters of `/board` for the filters. `since` stays a period, so that equal filters compare equal.
+ * @returns {BoardQuery}
  */
-export function matches(alert) {
-  if (!QUICK_FILTERS[filters.quick][1](alert)) return false;
-  if (filters.sector && !alert.sectors.some(sector => sector === filters.sector)) return false;
-  return !filters.owner || alert.owner === filters.owner;
+export function boardQuery() {
+  const isAwaiting = filters.show === 'unacknowledged';
+  const others = isAwaiting ? state.charter.members.map(item => item.code).filter(code => code !== ownMember()) : [];
+  return {
+    class: listedClasses().join(),
+    status: listedStatuses().join(),
+    min_severity: SEVERITIES.find(value => value === filters.severity),
+    kind: filters.kind || undefined,
+    tlp: filters.tlp || undefined,
+    since: filters.since || undefined,
+    sector: filters.sector || undefined,
+    owner: filters.owner || others.join() || undefined,
+    awaiting: isAwaiting ? ownMember() : undefined,
+    realm: filters.realm || undefined,
+  };
 }
 
 /**
- * Creates the toolbar. `render(alerts)` updates counts and options in place, so that an open menu stays open.
- * @param {HTMLElement} arrivals
- * @param {() => void} onChange
+ * Replaces the period of a query with its start time.
+ * @param {BoardQuery} query
+ * @returns {BoardQuery}
  */
-export function toolbar(arrivals, onChange) {
-  /**
-   * @param {keyof typeof DEFAULTS} field
-   * @param {string} value
-   */
-  const setFilter = (field, value) => {
-    filters[field] = value;
-    onChange();
-  };
-  const quick = Object.entries(QUICK_FILTERS).map(([id, [name, test]]) => {
-    const count = h('i');
-    return { id, test, count, button: h('button', { onclick: () => setFilter('quick', id) }, name, count) };
-  });
-  /**
-   * @param {keyof typeof DEFAULTS} field
-   * @param {string} caption
-   */
-  const select = (field, caption) => {
-    const element = h('select', { 'aria-label': caption, onchange: () => setFilter(field, element.value) });
-    return {
-      element,
-      /**
-       * @param {[value: string, isPresent: boolean][]} options
-       * @param {(value: string) => string} labelOf
-       */
-      render(options, labelOf) {
-        const shown = options.filter(([value, isPresent]) => isPresent || filters[field] === value);
-        patch(
-          element,
-          h('option', { value: '' }, caption),
-          shown.map(([value]) => h('option', { value }, labelOf(value))),
-        );
-        element.value = filters[field];
-      },
-    };
-  };
-  const sector = select('sector', t('filter.allSectors'));
-  const owner = select('owner', t('filter.allPublishers'));
-  const publish = h('a', { class: 'button', href: '#/publish' }, t('form.publish'), kbd('p'));
+export const asOfNow = query => ({
+  ...query,
+  since: query.since && new Date(now() - PERIOD_HOURS[query.since] * HOUR_MS).toISOString(),
+});
 
-  return {
-    element: h(
-      'div',
-      { class: 'toolbar', role: 'group', 'aria-label': t('filter.label') },
-      quick.map(({ button }) => button),
-      sector.element,
-      owner.element,
-      h('span', { class: 'grow' }),
-      arrivals,
-      publish,
-    ),
-    /** @param {Alert[]} alerts */
-    render(alerts) {
-      for (const { id, test, count, button } of quick) {
-        const number = alerts.filter(alert => !alert.exercise && test(alert)).length;
-        count.textContent = formatNumber(number);
-        button.hidden = number === 0 && filters.quick !== id && id !== 'all';
-        button.setAttribute('aria-pressed', String(filters.quick === id));
-      }
-      const sectors = new Set(alerts.flatMap(alert => alert.sectors));
-      const owners = new Set(alerts.map(alert => alert.owner));
-      sector.render(
-        SECTORS.map(item => [item, sectors.has(item)]),
-        value => label('sector', value),
-      );
-      owner.render(
-        members().map(item => [item, owners.has(item)]),
-        nameOf,
-      );
-      publish.hidden = readOnlyReason() !== null;
-    },
-  };
+/**
+ * Applies the view and the filters, except for the period and the search text.
+ * @param {Alert} alert
+ */
+export function matches(alert) {
+  const { show, severity, kind, tlp, sector, owner, realm } = filters;
+  /** @param {string} value */
+  const rank = value => /** @type {string[]} */ (SEVERITIES).indexOf(value);
+  return (
+    listedClasses().includes(alert.class) &&
+    listedStatuses().includes(statusOf(alert)) &&
+    (!show || RESPONSE_FILTERS[show](alert)) &&
+    (!severity || rank(alert.severity) <= rank(severity)) &&
+    (!kind || alert.kind === kind) &&
+    (!tlp || alert.tlp === tlp) &&
+    (!sector || alert.sectors.some(value => value === sector)) &&
+    (!owner || alert.owner === owner) &&
+    (!realm || Boolean(alert.exercise))
+  );
 }

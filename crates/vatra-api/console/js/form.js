@@ -3,6 +3,7 @@
 import state, { exercises, mayAddress, ownMember, readOnlyReason } from './state.js';
 import { h, kbd, patch, required, setChildren } from './dom.js';
 import { ApiError, NetworkError, messageOf, request } from './api.js';
+import { draftFilesField } from './attachments.js';
 import { errorLine } from './dialog.js';
 import { changesOf, discardDraft, hasDraft, openDraft, publishRequest, rebase, saveDraft } from './draft.js';
 import { ACTIONS, CERTAINTIES, KINDS, SECTORS, SEVERITIES, URGENCIES, strictestTlp } from './enums.js';
@@ -10,6 +11,7 @@ import { VALUE_LABELS, controls, fieldValueLabel, showFieldError } from './field
 import { label, rich, t } from './i18n.js';
 import { severityIcon, tlpBadge } from './icons.js';
 import { indicatorField } from './indicator-paste.js';
+import { loadExercises } from './live-updates.js';
 import {
   allowedTlpLevels,
   audienceOptions,
@@ -20,22 +22,23 @@ import {
   recipientsPreview,
 } from './recipients.js';
 import { toast } from './toast.js';
+import { draftFiles, upload } from './uploads.js';
 
 /**
  * The fields in the collapsed section of the form.
  * @type {(keyof FormValues)[]}
  */
-const OPTIONAL_FIELDS = ['urgency', 'certainty', 'countries', 'vulnerabilities', 'lang', 'expires'];
+const OPTIONAL_FIELDS = ['urgency', 'certainty', 'countries', 'vulnerabilities', 'related', 'lang', 'expires'];
 
 /** @param {string | undefined} id */
 const formTitle = id => (id ? t('form.editTitle') : t('form.publishTitle'));
 
 /**
  * @param {HTMLElement} main
- * @param {string | undefined} id
+ * @param {Route} route
  * @returns {View}
  */
-export function openForm(main, id) {
+export function openForm(main, { id, parameters }) {
   /** @type {ReturnType<typeof renderForm> | null} */
   let form = null;
   let isClosed = false;
@@ -58,6 +61,8 @@ export function openForm(main, id) {
   function show(draft) {
     const onDiscard = () => {
       discardDraft(id);
+      if (!id) draftFiles.length = 0;
+      parameters.delete('related');
       open();
     };
     /**
@@ -76,6 +81,7 @@ export function openForm(main, id) {
     // A draft can be edited while the node is offline. Only sending is disabled.
     const reason = readOnlyReason();
     if (reason && !state.offlineSince) return showError(reason);
+    if (!id && !state.exercises && !state.offlineSince) await loadExercises().catch(() => null);
     let view = null;
     try {
       if (id) view = await request('GET', '/alerts/{id}', { id });
@@ -86,7 +92,9 @@ export function openForm(main, id) {
     if (view && !view.data.writers.includes(ownMember())) return showError(t('form.editForbidden'));
     const alertReason = view && readOnlyReason(view.data);
     if (alertReason) return showError(alertReason);
-    show(openDraft(id, view?.data, view?.etag ?? null));
+    const draft = openDraft(id, view?.data, view?.etag ?? null);
+    draft.values.related = [...new Set([...draft.values.related, ...parameters.getAll('related')])];
+    show(draft);
     form?.focus();
   }
 
@@ -142,10 +150,10 @@ function renderForm(main, draft, onDiscard, onConflict) {
   /** Returns the values with the effective audience. An exercise alert goes to all members of the exercise. */
   const effectiveValues = () => ({
     ...values,
-    audience: exercises().find(item => item.exercise?.name === values.exercise)?.audience ?? values.audience,
+    audience: exercises().find(item => item.name === values.exercise)?.members ?? values.audience,
   });
   // Keep an ended exercise selected, so that its draft cannot silently become a real alert.
-  const realms = [...new Set(['', values.exercise ?? '', ...exercises().map(item => item.exercise?.name ?? '')])];
+  const realms = [...new Set(['', values.exercise ?? '', ...exercises().map(item => item.name)])];
   /** @param {string} name */
   const realmLabel = name => (name ? t('form.exercise', { name }) : t('form.real'));
   const notice = h('div', { class: 'notice', role: 'alert' });
@@ -179,6 +187,7 @@ function renderForm(main, draft, onDiscard, onConflict) {
       textArea('instruction', t('field.instruction'), 2),
       textArea('body', t('field.body'), 9),
       indicators,
+      !id && draftFilesField(),
       checkboxes('actions', t('field.actions'), ACTIONS, VALUE_LABELS.actions),
       h(
         'details',
@@ -188,6 +197,7 @@ function renderForm(main, draft, onDiscard, onConflict) {
         radios('certainty', t('field.certainty'), CERTAINTIES, VALUE_LABELS.certainty),
         list('countries', t('field.countries'), t('form.countriesExample'), code => code.toUpperCase()),
         vulnerabilities,
+        list('related', t('field.related'), t('form.relatedExample')),
         text('lang', t('field.lang'), { placeholder: t('form.languageExample') }),
         time('expires', t('form.expiresUtc')),
       ),
@@ -248,6 +258,8 @@ function renderForm(main, draft, onDiscard, onConflict) {
     try {
       const { data } = id ? await update(id) : await publish();
       discardDraft(id);
+      // The alert does not wait for its files. Its page shows their progress.
+      if (!id) upload(data.id, draftFiles.splice(0));
       toast(missingKeyWarning(data) ?? (id ? t('form.updated') : t('form.published')));
       location.hash = `#/alert/${data.id}`;
     } catch (error) {

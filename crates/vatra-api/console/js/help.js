@@ -8,13 +8,15 @@ import { MEMBER_STATUSES, severityIcon, statusIcon, statusLabel } from './icons.
 
 /** @type {[keys: string[], description: string][]} */
 const SHORTCUTS = [
-  [['1', '2', '3'], t('help.views')],
+  [['1', '2', '3', '4'], t('help.views')],
   [['j', 'k'], t('help.move')],
   [['Enter'], t('help.open')],
   [['Esc'], t('help.back')],
   [['a', 'Enter'], t('help.acknowledge')],
   [['a', '1–5'], t('help.assess')],
+  [['x'], t('help.select')],
   [['r'], t('help.addDetails')],
+  [['w'], t('help.comment')],
   [['m'], t('help.assign')],
   [['n'], t('help.showNew')],
   [['p'], t('help.publish')],

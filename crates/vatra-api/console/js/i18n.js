@@ -1,12 +1,37 @@
-// Message lookup and locale-aware formatting. The text itself is in messages.js.
+// Message lookup and locale-aware formatting. The text itself is in messages.js and its translations.
 //
 // Pass keys as string literals and parameters as object literals, so that both can be checked statically.
 
 import { h } from './dom.js';
-import { LOCALE, MESSAGES } from './messages.js';
+import * as english from './messages.js';
+import { getPreference, setPreference } from './preferences.js';
+
+/** @param {string} tag */
+export const primarySubtag = tag => tag.toLowerCase().split('-')[0];
+
+/** Returns the user's languages in order of preference: the one chosen in the console, then those of the browser. */
+export const preferredLanguages = () =>
+  [getPreference('language') ?? [], navigator.languages].flat().map(primarySubtag);
+
+const wantsUkrainian = preferredLanguages().find(tag => tag === 'en' || tag === 'uk') === 'uk';
+// The console must start even if the translation fails to load.
+const language = wantsUkrainian ? await import('./messages-uk.js').catch(() => english) : english;
+
+/** The BCP 47 tag of the interface language. */
+export const { LOCALE } = language;
+/** Whether a native speaker has reviewed the interface language. */
+export const { IS_REVIEWED } = language;
+/** The language that `switchLanguage` selects. */
+export const OTHER_LANGUAGE = language === english ? 'uk' : 'en';
+
+/** Reloads the page in the other language, because modules look up their messages when they load. */
+export function switchLanguage() {
+  setPreference('language', OTHER_LANGUAGE);
+  location.reload();
+}
 
 /** @type {Record<string, string | Record<string, string> | undefined>} */
-const catalogue = MESSAGES;
+const catalogue = language.MESSAGES;
 const pluralRules = new Intl.PluralRules(LOCALE);
 const numberFormat = new Intl.NumberFormat(LOCALE);
 const listFormat = new Intl.ListFormat(LOCALE);
@@ -16,6 +41,16 @@ const listFormat = new Intl.ListFormat(LOCALE);
  * @param {number} number
  */
 export const formatNumber = number => numberFormat.format(number);
+
+/**
+ * Formats the size of a file: `12 KiB`.
+ * @param {number} bytes
+ */
+export function formatBytes(bytes) {
+  if (bytes < 1024) return t('size.bytes', { size: bytes });
+  if (bytes < 1024 ** 2) return t('size.kibibytes', { size: Math.round(bytes / 1024) });
+  return t('size.mebibytes', { size: Math.ceil((bytes / 1024 ** 2) * 10) / 10 });
+}
 
 /**
  * Formats strings as a list for use inside a sentence: `EE, LT and PL`.

@@ -28,6 +28,25 @@ export const tlpText = tlp => `TLP:${tlp.toUpperCase()}`;
 export const tlpBadge = tlp => h('span', { class: 'tlp', 'data-tlp': tlp }, tlpText(tlp));
 
 /**
+ * Returns true for a record that is sealed, or labelled stricter than TLP:GREEN.
+ * @param {Labelled} record
+ */
+export const isRestricted = ({ tlp, audience, sealed }) =>
+  Boolean(audience || sealed) || !['clear', 'green'].includes(tlp ?? 'green');
+
+/**
+ * Renders the label of a restricted record.
+ * @param {Labelled} record
+ */
+export const restriction = record => record.tlp && isRestricted(record) && [tlpBadge(record.tlp), ' '];
+
+/**
+ * Explains why a title is shown in its original language, if its translation is outdated.
+ * @param {AlertText} text
+ */
+export const outdatedTag = ({ outdated }) => outdated && h('b', { class: 'tag warn' }, t('tag.outdatedTranslation'));
+
+/**
  * Renders a padlock and the codes of the members that can decrypt the alert.
  * @param {string[]} audience
  */

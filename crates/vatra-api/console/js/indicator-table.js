@@ -4,6 +4,7 @@ import { readOnlyReason } from './state.js';
 import { h, patch, srOnly } from './dom.js';
 import { openSightingDialog } from './alert-dialogs.js';
 import { fetchAll, messageOf } from './api.js';
+import { saveFile } from './downloads.js';
 import { searchBoard } from './filters.js';
 import { formatNumber, label, t } from './i18n.js';
 import {
@@ -18,9 +19,6 @@ import {
 } from './indicators.js';
 import { pagedTable } from './paged-table.js';
 import { toast } from './toast.js';
-
-/** The browser needs the URL of an export until the download has started. */
-const DOWNLOAD_MS = 60000;
 
 /**
  * Formats a time with its year, because indicators can be years old.
@@ -143,9 +141,7 @@ export function indicatorTable(currentAlert) {
    */
   function download(extension, format) {
     const alert = currentAlert();
-    const href = URL.createObjectURL(new Blob([format(alert, shown)]));
-    h('a', { href, download: `${alert.code}-TLP-${alert.tlp.toUpperCase()}.${extension}` }).click();
-    setTimeout(() => URL.revokeObjectURL(href), DOWNLOAD_MS);
+    saveFile(`${alert.code}-TLP-${alert.tlp.toUpperCase()}.${extension}`, format(alert, shown));
   }
 
   function render(isNewList = false) {

@@ -1,9 +1,6 @@
-// Selects the translation of an alert that matches the browser's preferred languages.
+// Selects the translation of an alert that matches the user's preferred languages.
 
-import { LOCALE } from './messages.js';
-
-/** @param {string} tag */
-const primarySubtag = tag => tag.toLowerCase().split('-')[0];
+import { LOCALE, preferredLanguages, primarySubtag } from './i18n.js';
 
 /** @param {string} tag */
 export function languageName(tag) {
@@ -15,24 +12,27 @@ export function languageName(tag) {
 }
 
 /**
- * Returns the text to display as `{ title, body, lang, isTranslated, isForeign }`.
- * `isForeign` is true if neither the original nor a translation is in one of the preferred languages.
- * @param {Api<'AlertView'>} alert
+ * Returns the text to display. An outdated translation never replaces the original, because it may say the opposite.
+ * @param {Pick<Api<'AlertView'>, 'title' | 'body' | 'lang' | 'translations'>} alert
+ * @returns {AlertText}
  */
 export function textOf({ title, body, lang, translations = {} }) {
   const original = { title, body, lang, isTranslated: false, isForeign: false };
   if (!lang) return original;
-  for (const preferred of navigator.languages.map(primarySubtag)) {
+  for (const preferred of preferredLanguages()) {
     if (primarySubtag(lang) === preferred) return original;
-    const tag = Object.keys(translations).find(other => primarySubtag(other) === preferred);
-    if (tag)
-      return {
-        title: translations[tag].title,
-        body: translations[tag].body ?? body,
-        lang: tag,
-        isTranslated: true,
-        isForeign: false,
-      };
+    const tags = Object.keys(translations).filter(other => primarySubtag(other) === preferred);
+    const tag = tags.find(other => !translations[other].outdated) ?? tags.at(0);
+    if (!tag) continue;
+    const translation = translations[tag];
+    if (translation.outdated) return { ...original, isForeign: true, outdated: { ...translation, lang: tag } };
+    return {
+      title: translation.title,
+      body: translation.body ?? body,
+      lang: tag,
+      isTranslated: true,
+      isForeign: false,
+    };
   }
   return { ...original, isForeign: true };
 }

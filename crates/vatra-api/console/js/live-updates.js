@@ -1,10 +1,11 @@
-// Keeps the client state in sync with the node: loads a snapshot, follows the event stream and polls the status.
+// Keeps the client state in sync with the node: follows the event stream, and polls the status and the attention list.
 
-import state, { emit, isUnreachable, members, progressOf, unacknowledgedFlashAlerts, withDefaults } from './state.js';
-import { ApiError, NetworkError, fetchAll, fetchPages, messageOf, request, streamEvents } from './api.js';
+import state, { emit, remember, updated, withDefaults } from './state.js';
+import { ApiError, NetworkError, fetchAll, messageOf, request, streamEvents } from './api.js';
+import { addedItems, attentionItems } from './attention.js';
 import { t } from './i18n.js';
+import { throttled } from './throttle.js';
 import { now } from './time.js';
-import { SEVERITIES } from './enums.js';
 
 const REALMS = 'ops,exercise';
 const STATUS_INTERVAL_MS = 5000;
@@ -14,14 +15,14 @@ const RETRY_MS = 1000;
 const ONLINE_GRACE_MS = 7000;
 /** A hidden tab closes its stream after this delay. */
 const HIDDEN_GRACE_MS = 3000;
-/** Delay before delivery marks are refreshed, so that other members have time to confirm receipt. */
-const MARKS_DELAY_MS = 1500;
-/** The pause between refreshes of the marks is at least this multiple of the last refresh's duration. */
-const MARKS_PAUSE_FACTOR = 20;
+/** A deadline passes without an event, so the attention list is also fetched at this interval. */
+const ATTENTION_INTERVAL_MS = 30000;
 
 /** @type {AbortController | null} */
 let running = null;
 let lastEventAt = -Infinity;
+/** The time at which the current attention list was requested, by the node's clock. */
+let attentionAt = 0;
 
 // Browsers open at most six connections per host. One tab, elected with a Web Lock, keeps its stream open for alarms.
 // Other tabs close their streams while hidden, and resume from their cursors when they become visible.
@@ -84,14 +85,17 @@ export async function start() {
 export function stop() {
   running?.abort();
   running = null;
-  Object.assign(state, { me: null, alerts: new Map(), contacts: new Map(), isLoaded: false });
+  Object.assign(state, { me: null, alerts: new Map(), boardOrder: [], contacts: new Map() });
+  Object.assign(state, { attention: null, attentionError: null, exercises: null });
 }
 
 /** @param {AbortSignal} signal */
 async function pollStatus(signal) {
   while (!signal.aborted) {
     await sleep(state.offlineSince ? RETRY_MS : STATUS_INTERVAL_MS);
-    if (!signal.aborted && needsStream()) await refreshStatus();
+    if (signal.aborted || !needsStream()) continue;
+    await refreshStatus();
+    if (state.attentionError || Math.abs(now() - attentionAt) >= ATTENTION_INTERVAL_MS) refreshAttention();
   }
 }
 
@@ -139,7 +143,12 @@ async function followStream(signal) {
         if (signal.aborted) return;
         // Load the snapshot after the stream has opened, so that no change is missed between the two.
         if (cursor === null || event.type === 'vatra.reset') {
-          await Promise.all([loadBoard(signal), loadContacts(signal), loadClaims()]);
+          state.alerts.clear();
+          await Promise.all([loadContacts(signal), loadClaims(), loadExercises()]);
+          refreshAttention();
+          emit(changes => {
+            changes.isReloaded = true;
+          });
         }
         [state.streamError, hasTimedOut, lastEventAt] = [null, false, performance.now()];
         applyEvent(event);
@@ -159,27 +168,47 @@ async function followStream(signal) {
   }
 }
 
-/** @param {AbortSignal} signal */
-async function loadBoard(signal) {
-  /** @type {Map<string, Alert>} */
-  const alerts = new Map();
-  for await (const page of fetchPages('/board', { query: { limit: 1000, realm: REALMS } })) {
-    if (signal.aborted) return;
-    for (const item of page) alerts.set(item.id, withDefaults(item));
-    // Show the first page while the others load.
-    if (!state.isLoaded) state.alerts = alerts;
-    emit(changes => {
-      changes.isReloaded = true;
+async function loadAttention() {
+  const [session, requestedAt] = [running, now()];
+  if (!session || state.offlineSince) return;
+  const outcome = await request('GET', '/attention').then(({ data }) => data, messageOf);
+  if (session !== running) return;
+  const [previous, hadError] = [state.attention, state.attentionError !== null];
+  if (typeof outcome === 'string') {
+    state.attentionError = outcome;
+    return emit(changes => {
+      changes.attention ??= new Set();
     });
   }
-  if (signal.aborted) return;
-  Object.assign(state, { alerts, isLoaded: true });
-  // These alerts may have arrived while the stream was disconnected, so raise alarms for them.
+  const added = previous ? addedItems(previous, outcome, attentionAt) : [];
+  [state.attention, state.attentionError, attentionAt] = [outcome, null, requestedAt];
+  if (!hadError && JSON.stringify(previous) === JSON.stringify(outcome)) return;
+  // Only a changed instruction affects the row of an alert.
+  const rows = [...(previous?.items ?? []), ...outcome.items].filter(item => item.kind === 'instruction_changed');
   emit(changes => {
-    changes.isReloaded = true;
-    for (const alert of unacknowledgedFlashAlerts()) changes.urgent.add(alert.id);
+    changes.attention = new Set([...(changes.attention ?? []), ...rows.map(item => item.alert)]);
+    changes.addedItems.push(...added);
+    changes.isFirstAttention ||= !previous;
   });
 }
+
+/** Fetches the attention list soon. During a burst of events, this keeps the node busy a fifth of the time at most. */
+export const refreshAttention = throttled(loadAttention, { delayMs: 100, pauseMs: 400, factor: 4 });
+
+export async function loadExercises() {
+  const session = running;
+  const { items } = (await request('GET', '/exercises')).data;
+  if (session !== running) return;
+  state.exercises = items.filter(item => item.running);
+  emit(() => {});
+}
+
+// A failed request is repeated, because the publish form must know of every running exercise.
+/** @type {() => void} */
+const refreshExercises = throttled(async () => running && loadExercises().catch(refreshExercises), {
+  pauseMs: RETRY_MS,
+  factor: 4,
+});
 
 /** @param {AbortSignal} signal */
 async function loadContacts(signal) {
@@ -194,63 +223,49 @@ async function loadContacts(signal) {
 /** Reloads the alert assignments of this site. */
 export async function loadClaims() {
   const { items } = (await request('GET', '/claims')).data;
-  const claims = new Map(items.map(claim => [claim.alert, claim]));
-  const changed = [...claims.keys(), ...state.claims.keys()].filter(
-    id => claims.get(id)?.token !== state.claims.get(id)?.token,
-  );
-  state.claims = claims;
+  state.claims = new Map(items.map(claim => [claim.alert, claim]));
   emit(changes => {
-    for (const id of changed) changes.alerts.add(id);
+    changes.isClaims = true;
   });
 }
 
 /** @param {Api<'Event'>} event */
 function applyEvent({ type, subject, data, recordedtime }) {
-  if (type === 'vatra.status.changed') refreshStatus();
-  else if (type === 'vatra.reach.changed') {
-    refreshMarksSoon();
+  if (type === 'vatra.status.changed') {
+    refreshStatus();
+    refreshAttention();
+  } else if (type === 'vatra.reach.changed') {
+    if (attentionItems().some(item => item.kind === 'undelivered')) refreshAttention();
     emit(changes => {
       changes.isReach = true;
     });
   } else if (type === 'vatra.claims.changed') loadClaims().catch(() => null);
   else if (subject && /^vatra\.(exercise\.)?alert\./.test(type))
-    applyAlert(subject, /** @type {ReceivedAlert} */ (data), recordedtime ?? undefined);
+    applyAlert(subject, type, /** @type {ReceivedAlert} */ (data), recordedtime ?? undefined);
   else if (subject && type.startsWith('vatra.contact.'))
     applyContact(subject, /** @type {Api<'StoredContactView'>} */ (data));
 }
 
 /**
  * @param {string} id
+ * @param {string} type
  * @param {ReceivedAlert} data
  * @param {string | undefined} receivedAt
  */
-function applyAlert(id, data, receivedAt) {
+function applyAlert(id, type, data, receivedAt) {
   const before = state.alerts.get(id);
+  const isCreated = type.endsWith('.created');
   // For an alert that we may no longer read, the event contains little more than the ID.
-  if (data.status === 'active' && !data.expired) {
-    const isRaised = before && SEVERITIES.indexOf(data.severity) < SEVERITIES.indexOf(before.severity);
-    state.alerts.set(
-      id,
-      withDefaults({
-        received_at: before?.received_at ?? receivedAt,
-        ...data,
-        members: before?.members ?? {},
-        raised_at: isRaised ? receivedAt : before?.raised_at,
-      }),
-    );
-    const isUrgentNow = before && data.class === 'flash' && (isRaised || before.class !== 'flash');
-    emit(changes => {
-      (before ? changes.alerts : changes.arrived).add(id);
-      if (isUrgentNow) changes.urgent.add(id);
-    });
-    refreshMarksSoon();
-  } else {
-    state.alerts.delete(id);
-    emit(changes => {
-      changes.alerts.add(id);
-      changes.arrived.delete(id);
-    });
-  }
+  const alert = data.title === undefined ? null : updated(before, withDefaults({ received_at: receivedAt, ...data }));
+  if (!alert) state.alerts.delete(id);
+  else if (before || alert.class !== 'bulk') remember(alert);
+  if (type.startsWith('vatra.exercise.')) {
+    if (!alert || alert.external_id === 'exercise') refreshExercises();
+  } else if (!(isCreated && alert?.class === 'bulk')) refreshAttention();
+  emit(changes => {
+    changes.alerts.set(id, alert);
+    if (isCreated) changes.arrived.add(id);
+  });
 }
 
 /**
@@ -260,49 +275,9 @@ function applyAlert(id, data, receivedAt) {
 function applyContact(id, data) {
   if (data.status === 'active' && !data.expired) state.contacts.set(id, data);
   else state.contacts.delete(id);
+  // Items contain the number to call.
+  refreshAttention();
   emit(changes => {
     changes.isContacts = true;
   });
-}
-
-let isRefreshScheduled = false;
-let marksPauseMs = MARKS_DELAY_MS;
-let areMarksStale = false;
-
-function refreshMarksSoon() {
-  areMarksStale = true;
-  if (isRefreshScheduled) return;
-  isRefreshScheduled = true;
-  setTimeout(async () => {
-    const startedAt = performance.now();
-    areMarksStale = false;
-    await refreshMarks().catch(() => null);
-    marksPauseMs = Math.max(MARKS_DELAY_MS, (performance.now() - startedAt) * MARKS_PAUSE_FACTOR);
-    isRefreshScheduled = false;
-    if (areMarksStale) refreshMarksSoon();
-  }, marksPauseMs);
-}
-
-/** Reloads delivery marks, from the newest alert back to the oldest that a reachable member has not received. */
-async function refreshMarks() {
-  if (!state.me || state.offlineSince) return;
-  const reachable = members().filter(member => !isUnreachable(member));
-  const pending = new Set(
-    [...state.alerts.values()]
-      .filter(alert => reachable.some(member => progressOf(alert, member).mark === 'missing'))
-      .map(alert => alert.id),
-  );
-  if (!pending.size) return;
-  for await (const page of fetchPages('/board', { query: { limit: 100, realm: REALMS } })) {
-    for (const item of page) {
-      pending.delete(item.id);
-      const alert = state.alerts.get(item.id);
-      if (!alert || JSON.stringify(alert.members) === JSON.stringify(item.members)) continue;
-      state.alerts.set(item.id, { ...alert, members: item.members });
-      emit(changes => {
-        changes.alerts.add(item.id);
-      });
-    }
-    if (!pending.size) return;
-  }
 }

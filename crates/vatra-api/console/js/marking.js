@@ -3,22 +3,18 @@
 import { h, patch } from './dom.js';
 import { TLP_LEVELS } from './enums.js';
 import { t } from './i18n.js';
-import { tlpBadge } from './icons.js';
-import { textOf } from './language.js';
-
-/**
- * Returns true for a record that is sealed, or labelled stricter than TLP:GREEN.
- * @param {Pick<Alert, 'tlp' | 'audience'>} record
- */
-export const isRestricted = ({ tlp, audience }) => Boolean(audience) || !['clear', 'green'].includes(tlp);
+import { isRestricted, tlpBadge } from './icons.js';
 
 /**
  * Returns the text that identifies an alert outside the page. Browser histories, lock screens and notification centres
  * keep this text after sign-out, so a restricted alert is identified only by its code.
- * @param {Alert} alert
+ * @param {Labelled & { code: string }} alert
+ * @param {AlertText} text
  */
-export const externalTitle = alert =>
-  isRestricted(alert) ? t('alert.restrictedTitle', { code: alert.code }) : textOf(alert).title;
+export function externalTitle(alert, { title, outdated }) {
+  if (isRestricted(alert)) return t('alert.restrictedTitle', { code: alert.code });
+  return outdated ? t('translation.outdatedTitle', { title }) : title;
+}
 
 /**
  * Keeps a header and a footer in `main` that are printed on every page. They show the strictest `data-label` attribute

@@ -6,10 +6,12 @@
 // - A plural message is an object keyed by CLDR plural category (one, few, many, other). `{count}` selects the form.
 // - TLP labels and the key names on a keyboard are not translated.
 //
-// chaos-tests/clients/console_messages.py checks this file against the sources.
+// chaos-tests/clients/console_messages.py checks this file against the sources and the translations.
 
 /** The BCP 47 tag used for plural rules, numbers, lists and dates. */
 export const LOCALE = 'en-GB';
+/** Whether a native speaker has reviewed the text. The console warns if not. */
+export const IS_REVIEWED = true;
 
 export const MESSAGES = {
   // Shared buttons and labels
@@ -18,6 +20,8 @@ export const MESSAGES = {
   'common.emptyValue': '(empty)',
   'common.member': 'Member',
   'common.reason': 'Reason',
+  'common.loading': 'Loading…',
+  'common.remove': 'Remove',
 
   // Header and page title
   'app.name': 'Vatra',
@@ -34,6 +38,8 @@ export const MESSAGES = {
   'app.themeTooltip': 'Theme: automatic, dark or light',
   'app.signOut': 'Sign out',
   'app.unexpectedError': 'An unexpected error occurred. Reload the page.',
+  'app.otherLanguage': 'Українська',
+  'app.unreviewed': 'This translation is awaiting review by a native speaker.',
 
   // Sign-in
   'login.pageTitle': 'Sign in · Vatra',
@@ -55,6 +61,7 @@ export const MESSAGES = {
   'error.readOnlyNode': '{node} is read-only. Use another node at your site until it recovers.',
   'error.readOnlyNodeWithReason': '{node} is read-only: {reason}. Use another node at your site until it recovers.',
   'error.streamTimeout': 'the event stream timed out',
+  'error.observer': 'Your member is an observer. It cannot respond to alerts.',
 
   // Times and durations
   'time.dayAndTime': '{day} {time}',
@@ -85,7 +92,6 @@ export const MESSAGES = {
     one: '{reachable} of {count} member reachable',
     other: '{reachable} of {count} members reachable',
   },
-  'statusBar.unacknowledged': '<b>Unacknowledged alert ({severity})</b>, received {ago}',
   'statusBar.moreAlerts': '{count} more',
   'statusBar.escalate': 'Overdue: call <b>{contact}</b>',
   'statusBar.escalateToBackup': 'Overdue: call <b>the backup duty officer</b>',
@@ -118,18 +124,18 @@ export const MESSAGES = {
   },
   'statusBar.offline':
     '<b>{node} has not responded</b> since {time}. This page may be out of date. Reconnecting… Use another node or the printed roster.',
+  'statusBar.attention': '<b>{headline}</b>, {ago}',
 
   // Alarms and desktop notifications
   'alarms.title': 'Alarm settings for this browser',
   'alarms.sound': 'Play a sound for flash alerts',
-  'alarms.notifyFlash': 'Show a notification for flash alerts',
-  'alarms.notifyOther': 'Show a notification for other alerts',
-  'alarms.quietHours': 'Except from {start} to {end}',
+  'alarms.notifyOther': 'Also show a notification for routine alerts',
+  'alarms.quietHours': 'Only flash alerts from {start} to {end}',
   'alarms.quietStart': 'Start of quiet hours',
   'alarms.quietEnd': 'End of quiet hours',
   'alarms.hint': 'Extreme and severe alerts are flash alerts. Keep this page open to receive alarms.',
   'alarms.blocked': 'Notifications are blocked. Allow them for this site in your browser settings.',
-  'notification.alert': 'Alert from {member} ({severity})',
+  'alarms.notify': 'Show a notification for items that need attention',
   'notification.offlineTitle': 'Connection to {node} lost',
   'notification.offlineBody': 'This console is not receiving alerts.',
 
@@ -140,9 +146,9 @@ export const MESSAGES = {
   'board.latestResponse': 'Latest response',
   'board.exerciseGroup': 'EXERCISE {name} (not real)',
   'board.loading': 'Loading alerts…',
-  'board.noMatches': 'No active alerts match the filters.',
+  'board.noMatches': 'No alerts match the filters.',
   'board.clearFilters': 'Clear filters',
-  'board.empty': 'No active alerts.',
+  'board.empty': 'No alerts in this view.',
   'board.upToDate': 'Up to date at {time}, except for alerts from unreachable members.',
   'board.newAlerts': '{count} new',
   'board.newBadge': 'new',
@@ -154,6 +160,16 @@ export const MESSAGES = {
   'board.inactive': 'This alert is no longer active',
   'board.memberStatus': '{member}: {status}',
   'board.lastKnownStatus': '{member}: {status} (last known status)',
+  'board.viewActive': 'Active',
+  'board.viewFeeds': 'Feeds',
+  'board.viewEnded': 'Ended',
+  'board.failed': 'Could not load the alerts. {reason}',
+  'board.scanned': 'Matches among alerts {first}–{last} of {total}',
+  'board.moreExercises': 'There are more exercise alerts. Use the filter “Exercises only” to see all of them.',
+  'board.duplicates': {
+    one: '{count} more alert about the same item',
+    other: '{count} more alerts about the same item',
+  },
   'tag.assigned': 'Assigned to {name}',
   'tag.assistanceRequested': 'Assistance requested by {members}',
   'tag.conflicts': 'Conflicts: {fields}',
@@ -162,14 +178,17 @@ export const MESSAGES = {
   'tag.severityRaised': 'Severity raised',
   'tag.language': 'Language: {language}',
   'tag.sealed': 'Encrypted for',
+  'tag.outdatedTranslation': 'Translation out of date',
+  'tag.comments': { one: '{count} comment', other: '{count} comments' },
+  'tag.attachments': { one: '{count} file', other: '{count} files' },
   'filter.label': 'Filters',
-  'filter.all': 'All',
   'filter.unacknowledged': 'Unacknowledged',
-  'filter.affected': 'Members affected',
-  'filter.assistance': 'Assistance requested',
-  'filter.conflicts': 'Conflicts',
-  'filter.allSectors': 'All sectors',
-  'filter.allPublishers': 'All publishers',
+  'filter.response': 'Response',
+  'filter.class': 'Class',
+  'filter.changed': 'Changed',
+  'filter.sector': 'Sector',
+  'filter.atLeast': 'At least: {severity}',
+  'filter.exercisesOnly': 'Exercises only',
 
   // Alert page
   'alert.title': 'Alert',
@@ -294,8 +313,10 @@ export const MESSAGES = {
   'history.statedTime': '(stated time: {time})',
   'history.unknownField': 'Unknown field',
   'history.delay': '(received {duration} later)',
+  'history.attached': '<b>{member}</b> attached {name}',
+  'history.detached': '<b>{member}</b> removed an attachment',
+  'history.cleared': '<b>{member}</b> cleared attention items',
   'details.title': 'Details',
-  'details.attachment': '{name}, {megabytes} MB',
 
   // Indicators and sightings
   'pager.range': '{first}–{last} of {total}',
@@ -416,6 +437,7 @@ export const MESSAGES = {
   'form.reviewChanges': 'Review the changes, then send again.',
   'form.fieldChanged': '<b>{field}</b> changed to “{value}”.',
   'form.ownValueKept': 'The form still contains your value.',
+  'form.relatedExample': 'Record IDs',
 
   // Recipients
   'recipients.title': 'Recipients',
@@ -524,7 +546,7 @@ export const MESSAGES = {
   'roster.askFor': 'On duty: {name}',
   'roster.askForInEnglish': 'On duty: {name} (speaks English)',
   'roster.undelivered': 'Alerts to report',
-  'roster.allDelivered': 'All active alerts were delivered.',
+  'roster.allDelivered': 'No alerts need to be reported.',
   'roster.moreAlerts': '{count} more',
   'roster.noMatches': 'No members match your search.',
   'roster.print': 'Print contact sheet',
@@ -536,10 +558,170 @@ export const MESSAGES = {
   'sheet.undelivered': 'Alerts to report',
   'sheet.moreAlerts': '+{count}',
 
+  // File sizes
+  'size.bytes': '{size} B',
+  'size.kibibytes': '{size} KiB',
+  'size.mebibytes': '{size} MiB',
+
+  // Attention list
+  'attention.title': 'Needs attention',
+  'attention.empty': 'Nothing needs attention.',
+  'attention.failed': 'Could not update this list. {reason}',
+  'attention.truncated': 'There are more items than the node lists. Others appear as you clear these.',
+  'attention.count': { one: '{count} item needs attention', other: '{count} items need attention' },
+  'attention.more': { one: 'Show more ({count} alert left)', other: 'Show more ({count} alerts left)' },
+  'attention.new': 'New alert from {member} ({severity})',
+  'attention.newButEnded': 'New alert from {member}, no longer active: {status}',
+  'attention.severityRaised': 'Severity raised from {previous} to {severity}',
+  'attention.instructionChanged': 'Instructions changed',
+  'attention.question': 'Message from {member}',
+  'attention.assistance': '{member} requests assistance',
+  'attention.overdue': '{member} has not acknowledged',
+  'attention.undelivered': 'Not delivered to {member}',
+  'attention.endingUndelivered': '{member} does not know of the status “{status}”',
+  'attention.call': 'Call {number}',
+  'attention.removed': 'Removed:',
+  'attention.added': 'Added:',
+  'attention.clear': 'Clear',
+  'attention.clearAll': 'Clear all {count}',
+  'attention.cleared': { one: 'Cleared {count} item', other: 'Cleared {count} items' },
+
+  // Actions on selected alerts
+  'selection.label': 'Selected alerts',
+  'selection.all': 'Select all alerts on this page',
+  'selection.row': 'Select alert {code}',
+  'selection.none': 'Deselect',
+  'selection.count': '{count} selected',
+  'selection.markViewed': 'Mark as viewed',
+  'selection.clearAttention': 'Clear attention items',
+  'selection.withdraw': 'Withdraw',
+  'selection.resolveTitle': 'Resolve these alerts because the situation is over?',
+  'selection.withdrawTitle': 'Withdraw these alerts because they were sent in error?',
+  'selection.done': {
+    one: '{action}: done for {done} of {count} alert.',
+    other: '{action}: done for {done} of {count} alerts.',
+  },
+  'selection.failures': 'Failures',
+  'selection.failed': 'Failed for {code}. {reason}',
+  'selection.stale': 'The alert has changed. Review it and try again.',
+
+  // Comments, attachments, related alerts and translations
+  'comments.write': 'Write a comment',
+  'comments.addressee': 'Addressee',
+  'comments.toNobody': 'No addressee',
+  'comments.ask': 'Ask {member}',
+  'comments.to': 'to {member}',
+  'comments.reply': 'Reply',
+  'comments.send': 'Comment',
+  'comments.hint': 'All readers of the alert can read it. It cannot be edited later.',
+  'comments.required': 'Enter a comment.',
+  'comments.sent': 'Comment added',
+  'comments.earlier': 'Show earlier comments ({count})',
+  'files.attach': 'Attach files',
+  'files.limit': 'Up to {limit} each',
+  'files.download': 'Download',
+  'files.retry': 'Retry',
+  'files.hash': 'SHA-256 {hash}',
+  'files.warning': 'Files are not scanned for malware.',
+  'files.empty': '{name} is empty.',
+  'files.tooLarge': '{name} is {size}, and the limit is {limit}. Compress or split it.',
+  'files.tooMany': 'The limit is {limit} files per alert. Combine the files in an archive.',
+  'files.failed': 'Could not attach {name}. {reason}',
+  'files.uploading': 'Uploading: {percent}%',
+  'files.receiving': 'Receiving: {percent}%',
+  'files.memberProgress': '{member}: {percent}%',
+  'files.delivered': 'Delivered to {members}',
+  'files.noContent': 'The alert describes this file but does not contain it.',
+  'files.removeTitle': 'Remove {name}?',
+  'files.removeHint': 'The file can no longer be downloaded. The nodes store it until the alert is erased or pruned.',
+  'related.publish': 'Publish a related alert',
+  'related.unavailable': {
+    one: '{count} linked alert is not available to you.',
+    other: '{count} linked alerts are not available to you.',
+  },
+  'translation.edit': 'Translate',
+  'translation.language': 'Translate into',
+  'translation.sourceLanguage': 'Original language',
+  'translation.save': 'Save as current',
+  'translation.showOutdated': 'Show the outdated translation',
+  'translation.outdated':
+    'The translation ({language}) is out of date, so the original is shown. Do not rely on the translation.',
+  'translation.outdatedTitle': '{title} (translation out of date)',
+  'translation.review':
+    'The original has changed since this was translated. Correct the translation, or save it to confirm it.',
+
+  // Handover
+  'handover.title': 'Handover',
+  'handover.heading': 'Shift handover',
+  'handover.period': '{node}, {from} to {to} UTC',
+  'handover.shift': 'Length of the shift',
+  'handover.awaiting': 'Awaiting our response',
+  'handover.changed': 'Changed since we acknowledged',
+  'handover.undelivered': 'Not delivered to all members',
+  'handover.new': 'New in this shift',
+  'handover.onCall': 'On call now',
+  'handover.more': 'and {count} more',
+  'handover.atLeastMore': 'and at least {count} more',
+  'handover.feeds': {
+    one: 'Feeds: {count} active alert was imported or updated in this shift.',
+    other: 'Feeds: {count} active alerts were imported or updated in this shift.',
+  },
+  'handover.notes': 'Notes',
+  'handover.notesHint': 'The notes are printed with this page. They are stored only in this tab.',
+  'handover.failed': 'Could not update the handover. {reason}',
+
+  // Contacts and shifts
+  'contacts.title': 'Our contacts',
+  'contacts.found': 'Contacts of other members',
+  'contacts.none': 'Your member has no contacts. Add at least the number of your duty desk.',
+  'contacts.more': '{count} more. Use the search to find them.',
+  'contacts.shifts': { one: '{count} shift', other: '{count} shifts' },
+  'contacts.unverified': {
+    one: '{count} of our contacts needs verification.',
+    other: '{count} of our contacts need verification.',
+  },
+  'contacts.verifyHint': 'Check that its details are still correct, then choose “Verified”.',
+  'contacts.verify': 'Verified',
+  'contacts.add': 'Add contact',
+  'contacts.edit': 'Edit contact',
+  'contacts.save': 'Save contact',
+  'contacts.saved': 'Contact saved: {name}',
+  'contacts.removeTitle': 'Remove {name} from the roster?',
+  'contacts.removed': 'Contact removed: {name}',
+  'contacts.stale': 'Another user has changed this contact. Go back, review the changes and try again.',
+  'contacts.name': 'Name',
+  'contacts.role': 'Role',
+  'contacts.noRole': 'None',
+  'contacts.team': 'Team',
+  'contacts.timeZone': 'Time zone',
+  'contacts.phones': 'Phones',
+  'contacts.number': 'Number',
+  'contacts.phoneType': 'Type of phone',
+  'contacts.addPhone': 'Add phone',
+  'contacts.address': 'Address',
+  'contacts.addEmail': 'Add email',
+  'contacts.shiftList': 'Shifts',
+  'contacts.addShift': 'Add shift',
+  'contacts.person': 'Person',
+  'contacts.from': 'From (UTC)',
+  'contacts.to': 'Until (UTC)',
+  'contacts.duty': 'Primary or backup',
+  'contacts.localShift': '{from}–{to} in {zone}',
+  'contacts.exportContacts': 'Download contacts (vCard)',
+  'contacts.exportShifts': 'Download shifts (iCalendar)',
+  'contacts.import': 'Import vCard',
+  'contacts.file': 'File',
+  'contacts.fileTooLarge': 'The file is {size}, and the limit is {limit}. Split it.',
+  'contacts.noCards': 'The file has no usable contacts.',
+  'contacts.known': 'Already in the roster',
+  'contacts.importHint': 'A card that has a stricter label keeps it.',
+  'contacts.importSubmit': { one: 'Add {count} contact', other: 'Add {count} contacts' },
+  'contacts.imported': { one: 'Added {done} of {count} contact.', other: 'Added {done} of {count} contacts.' },
+
   // Help dialog
   'help.title': 'Keyboard shortcuts and legend',
   'help.shortcuts': 'Keyboard shortcuts',
-  'help.views': 'Go to Board, Mesh, Roster',
+  'help.views': 'Go to Board, Mesh, Roster, Handover',
   'help.move': 'Next, previous',
   'help.open': 'Open alert',
   'help.back': 'Back',
@@ -559,6 +741,8 @@ export const MESSAGES = {
   'help.legend': 'Legend',
   'help.shapes': 'Circles show delivery status. Squares show the status reported by the member.',
   'help.unreachable': 'Unreachable (last known status)',
+  'help.select': 'Select a row for an action',
+  'help.comment': 'Write a comment',
 
   // The remaining groups label API field names and enum values. The part after the dot is the value in JSON.
 
@@ -607,6 +791,9 @@ export const MESSAGES = {
   'field.urgency': 'Urgency',
   'field.vulnerabilities': 'Vulnerabilities',
   'field.writers': 'Editors',
+  'field.cleared': 'Cleared attention items',
+  'field.comments': 'Comments',
+  'field.files': 'Uploaded files',
 
   'severity.extreme': 'Extreme',
   'severity.severe': 'Severe',
@@ -765,4 +952,31 @@ export const MESSAGES = {
   'alarmState.off': 'Alarms off',
   'alarmState.on': 'Alarms on',
   'alarmState.suspended': 'Press any key to enable sound',
+
+  'responseFilter.unacknowledged': 'Unacknowledged',
+  'responseFilter.affected': 'Members affected',
+  'responseFilter.assistance': 'Assistance requested',
+  'responseFilter.conflicts': 'Conflicts',
+
+  'period.1h': 'Last hour',
+  'period.12h': 'Last 12 hours',
+  'period.24h': 'Last 24 hours',
+  'period.7d': 'Last 7 days',
+  'period.30d': 'Last 30 days',
+
+  'relation.links_to': 'Linked from this alert',
+  'relation.linked_from': 'Links to this alert',
+  'relation.supersedes': 'Replaced by this alert',
+  'relation.superseded_by': 'Replaces this alert',
+
+  'contactRole.duty-officer': 'Duty officer',
+  'contactRole.crisis': 'Crisis contact',
+  'contactRole.head': 'Head',
+  'contactRole.liaison': 'Liaison',
+  'contactRole.technical': 'Technical contact',
+  'contactRole.press': 'Press',
+  'contactRole.exercise': 'Exercise contact',
+
+  'shiftDuty.primary': 'Primary',
+  'shiftDuty.backup': 'Backup',
 };

@@ -1,4 +1,4 @@
-// A table that shows one page of a long list. Unlike those of a virtual table, its rows may differ in height.
+// A table that shows one page of a long list.
 
 import { h, patch } from './dom.js';
 import { t } from './i18n.js';

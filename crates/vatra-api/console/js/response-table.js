@@ -1,6 +1,6 @@
 // The table of member responses on the alert page: delivery status, assessment and details.
 
-import state, { isObserver, isUnreachable, marksOf, members, nameOf, progressOf, unreachableLabel } from './state.js';
+import { isObserver, isUnreachable, marksOf, members, nameOf, progressOf, unreachableLabel } from './state.js';
 import { h } from './dom.js';
 import { label, t } from './i18n.js';
 import { displayStatus, statusBadge } from './icons.js';
@@ -58,7 +58,7 @@ function responseDetails(response) {
  * @param {string[]} order
  */
 export function responseTable(alert, reach, order) {
-  const marks = reach ? marksOf(reach) : (state.alerts.get(alert.id)?.members ?? {});
+  const marks = reach ? marksOf(reach) : alert.members;
   /**
    * @param {string} member
    * @param {Api<'ResponseView'> | undefined} response

@@ -1,28 +1,26 @@
 // The duty roster: whom to call at each member. Printed, it is the contact sheet for use during an outage.
 
 import state, {
-  bySeverityAndAge,
   fullNameOf,
   isUnreachable,
   members,
   nameOf,
+  needsVerification,
   onDuty,
   otherMembers,
   ownMember,
-  undeliveredTo,
   unreachableLabel,
 } from './state.js';
 import { h, kbd, patch, separated, setChildren } from './dom.js';
+import { callsTo, itemText } from './attention.js';
+import { contactLists, matchesContact, verificationLabel } from './contacts.js';
 import { label, rich, t } from './i18n.js';
-import { tlpBadge } from './icons.js';
-import { languageName, textOf } from './language.js';
-import { isRestricted } from './marking.js';
+import { outdatedTag, restriction } from './icons.js';
+import { languageName } from './language.js';
 import { dialString, firstGap, phoneLink } from './phones.js';
-import { DAY_MS, formatTime, localTime, now } from './time.js';
+import { DAY_MS, formatDateTime, formatTime, localTime, now } from './time.js';
 import { toast } from './toast.js';
 
-/** A contact that was last verified longer ago than this is highlighted. */
-const STALE_MS = 90 * DAY_MS;
 /** A gap in on-call coverage is shown if it starts within this time. */
 const GAP_NOTICE_MS = 3 * DAY_MS;
 /** Maximum number of undelivered alerts listed per member. */
@@ -133,38 +131,21 @@ function channelsCell(contact, { phones }) {
  * @param {string} member
  * @param {Contact} contact
  */
-function verifiedCell(member, { last_verified: verifiedAt }) {
-  const age = verifiedAt ? now() - Date.parse(verifiedAt) : Infinity;
-  const text =
-    age === Infinity
-      ? t('roster.neverVerified')
-      : age < DAY_MS
-        ? t('roster.verifiedToday')
-        : t('roster.verifiedDaysAgo', { count: Math.floor(age / DAY_MS) });
+function verifiedCell(member, contact) {
   return [
     isUnreachable(member)
       ? h('b', { class: 'hatch since' }, unreachableLabel(member))
       : h('span', member === ownMember() ? t('roster.ownSite') : t('roster.reachable')),
-    h('small', { class: age > STALE_MS && 'stale' }, text),
+    h('small', { class: needsVerification(contact) && 'stale' }, verificationLabel(contact)),
   ];
 }
-
-/**
- * Renders the label of a restricted alert or contact.
- * @param {Partial<Pick<Alert, 'tlp' | 'audience'>>} record
- */
-const restriction = ({ tlp, audience }) => tlp && isRestricted({ tlp, audience }) && [tlpBadge(tlp), ' '];
 
 /** @param {string} member */
 function row(member) {
   const duty = onDuty(member);
   const { contact } = duty;
   const team = contact?.team ?? fullNameOf(member).split(', ')[1];
-  const codes = isUnreachable(member)
-    ? undeliveredTo(member)
-        .sort(bySeverityAndAge)
-        .map(alert => alert.code)
-    : [];
+  const codes = callsTo(member).map(item => item.code);
   return h(
     'tr',
     { 'data-member': member, 'data-label': duty.tlp, class: isUnreachable(member) && 'off', tabindex: -1 },
@@ -198,7 +179,7 @@ function row(member) {
  */
 function callout(code) {
   const { contact, people, number, tlp } = onDuty(code);
-  const alerts = undeliveredTo(code).sort(bySeverityAndAge);
+  const alerts = callsTo(code);
   const [member, name] = [nameOf(code), people[0]?.name ?? contact?.name];
   const advice = !number
     ? t('roster.noPhone')
@@ -228,7 +209,9 @@ function callout(code) {
               { 'data-label': alert.tlp },
               h('code', alert.code),
               restriction(alert),
-              h('a', { href: `#/alert/${alert.id}` }, textOf(alert).title),
+              alert.status !== 'active' && [h('b', label('alertStatus', alert.status)), ' '],
+              h('a', { href: `#/alert/${alert.alert}` }, h('bdi', itemText(alert).title)),
+              outdatedTag(itemText(alert)),
             ),
           ),
       ),
@@ -239,7 +222,7 @@ function callout(code) {
 
 /** Renders the header of the printed contact sheet. */
 function sheetHeader() {
-  const time = new Date(now()).toISOString().slice(0, 16).replace('T', ' ');
+  const time = formatDateTime(now());
   return h(
     'header',
     { class: 'sheet' },
@@ -261,11 +244,12 @@ export function openRoster(main) {
 
   /** @param {string} member */
   const matches = member =>
-    `${member} ${fullNameOf(member)} ${JSON.stringify(onDuty(member))}`.toLowerCase().includes(query);
+    `${member} ${fullNameOf(member)}`.toLowerCase().includes(query) ||
+    [...state.contacts.values()].some(contact => contact.owner === member && matchesContact(contact, query));
 
   function render() {
     const unreachable = otherMembers().filter(isUnreachable);
-    const toCall = unreachable.filter(member => unreachable.length <= CALLOUTS_MAX || undeliveredTo(member).length > 0);
+    const toCall = unreachable.filter(member => unreachable.length <= CALLOUTS_MAX || callsTo(member).length > 0);
     const shown = members().filter(matches);
     patch(
       page,
@@ -293,6 +277,7 @@ export function openRoster(main) {
         h('button', { onclick: () => window.print() }, t('roster.print')),
         h('span', rich('roster.shortcuts', { move: [kbd('j'), kbd('k')], copy: kbd('c') })),
       ),
+      contactLists(query),
     );
   }
 
@@ -318,7 +303,9 @@ export function openRoster(main) {
       k: () => move(-1),
       c: () => copyNumber(onDuty(rows()[selected]?.dataset.member ?? '').number),
     },
-    update: render,
+    update: changes => {
+      if (changes.isContacts || changes.isStatus || changes.attention) render();
+    },
     tick: render,
   };
 }

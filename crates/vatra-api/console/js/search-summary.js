@@ -59,7 +59,7 @@ export function searchSummary() {
     render({ result, error }) {
       const { lookup, values = [] } = result ?? {};
       // A single term such as `node.js` is not a mistyped value if it was found in a text.
-      const unrecognised = values.length > 1 || !result?.ids.size ? (lookup?.unrecognised ?? []) : [];
+      const unrecognised = values.length > 1 || !result?.alerts.size ? (lookup?.unrecognised ?? []) : [];
       const examples = unrecognised.slice(0, UNRECOGNISED_MAX).join(', ');
       patch(
         warnings,

@@ -1,15 +1,16 @@
 // Searches on the node: turns the text of the search box into requests, and keeps the latest result.
 
-import state, { withDefaults } from './state.js';
+import state, { updated, withDefaults } from './state.js';
 import { messageOf, request } from './api.js';
+import { asOfNow } from './filters.js';
 
 const DEBOUNCE_MS = 200;
 /** Delay before a search is repeated because alerts changed, the index was behind or the request failed. */
 const REPEAT_MS = 2000;
 /** Maximum number of active alerts in a result, and of ended ones. */
 const RESULTS_MAX = 200;
-/** A lookup returns no titles, so up to this many ended alerts are fetched one by one. */
-const FETCHES_MAX = 20;
+/** A lookup returns no titles, so up to this many alerts are fetched one by one. */
+const FETCHES_MAX = 50;
 /** The node's limit for the `text` parameter. */
 const TEXT_MAX_BYTES = 512;
 const ID_OR_CODE = /^([\da-f]{8,32}|[\da-tv-z]{4}-[\da-tv-z]{4})$/i;
@@ -53,30 +54,30 @@ export function planSearch(input) {
  * @param {SearchQuery} query
  * @returns {Promise<SearchResult>}
  */
-async function fetchResult({ text: input, sector, owner }) {
+async function fetchResult({ text: input, scope }) {
   const { text, id, values } = planSearch(input);
-  const scope = { realm: 'ops,exercise', sector: sector || undefined, owner: owner || undefined };
-  /** @param {QueryOf<'GET', '/alerts'>} query */
-  const list = async query =>
-    (await request('GET', '/alerts', { query: { ...scope, limit: RESULTS_MAX, ...query } })).data;
+  const common = { ...asOfNow(scope), realm: scope.realm ?? 'ops,exercise', limit: RESULTS_MAX };
+  /** @param {BoardQuery} query */
+  const list = async query => (await request('GET', '/board', { query: { ...common, ...query } })).data;
+  // Separate requests, so that ended alerts cannot displace active ones.
+  const statuses = scope.status?.startsWith('active,')
+    ? ['active', scope.status.replace('active,', '')]
+    : [scope.status];
   // An exercise must not make a value look reported or sighted, so the lookup covers only real alerts.
   const lookUp = async () => (await request('POST', '/indicators/lookup', { body: { values } })).data;
   const [lookup, pages] = await Promise.all([
     values.length ? lookUp() : null,
-    Promise.all([
-      // Separate requests, so that ended alerts cannot displace active ones.
-      ...(text ? ['active', 'resolved,superseded,cancelled,expired'].map(status => list({ text, status })) : []),
-      ...(id ? [list({ id })] : []),
-    ]),
+    Promise.all([...(text ? statuses.map(status => list({ text, status })) : []), ...(id ? [list({ id })] : [])]),
   ]);
   const listed = text ? [] : (lookup?.items ?? []);
   const matched = new Set(listed.flatMap(item => item.alerts.map(alert => alert.id)));
-  const unknown = [...matched].filter(id => !state.alerts.has(id));
+  // The cache cannot tell whether an alert changed within a period.
+  const cached = scope.since ? [] : [...matched].flatMap(id => state.alerts.get(id) ?? []);
+  const unknown = [...matched].filter(id => !cached.some(alert => alert.id === id));
   pages.push(...(await Promise.all(unknown.slice(0, FETCHES_MAX).map(id => list({ id })))));
-  const alerts = new Map(pages.flatMap(page => page.items).map(item => [item.id, withDefaults(item)]));
+  const alerts = [...cached, ...pages.flatMap(page => page.items).map(withDefaults)];
   return {
-    ids: new Set([...matched, ...alerts.keys()]),
-    ended: new Map([...alerts].filter(([, alert]) => alert.status !== 'active' || alert.expired)),
+    alerts: new Map(alerts.map(alert => [alert.id, alert])),
     values,
     lookup,
     isPartial:
@@ -123,17 +124,25 @@ export function liveSearch(onResult) {
     result: /** @type {SearchResult | null} */ (null),
     error: /** @type {string | null} */ (null),
     /**
-     * Starts a search, unless the query is unchanged. Null or blank text ends the search.
-     * @param {SearchQuery | null} next
+     * Starts a search, unless the query is unchanged. Null ends the search.
+     * @param {SearchQuery | null} wanted
      */
-    setQuery(next) {
-      const wanted = next?.text.trim() ? { text: next.text, sector: next.sector, owner: next.owner } : null;
+    setQuery(wanted) {
       if (JSON.stringify(wanted) === JSON.stringify(query)) return;
       [query, search.result, search.error] = [wanted, null, null];
       schedule(DEBOUNCE_MS, false);
     },
-    /** Repeats the search soon. A stream of changes does not postpone it. */
-    refresh() {
+    /**
+     * Applies stream events to the result, and repeats the search soon. A stream of changes does not postpone that.
+     * @param {Changes} changes
+     */
+    update({ alerts, isReloaded }) {
+      if (!alerts.size && !isReloaded) return;
+      for (const [id, before] of search.result?.alerts ?? []) {
+        const alert = alerts.get(id);
+        if (alert) search.result?.alerts.set(id, updated(before, alert));
+        else if (alert === null) search.result?.alerts.delete(id);
+      }
       if (isBusy) isStale = true;
       else schedule(REPEAT_MS, true);
     },

@@ -1,15 +1,19 @@
-// Client-side state, the queries that views run on it, and change notification. Only live-updates.js modifies it.
+// Client-side state, the queries that views run on it, and change notification. live-updates.js keeps it current.
 
 import { required } from './dom.js';
-import { ROLES, SEVERITIES, strictestTlp } from './enums.js';
+import { CLASSES, ROLES, SEVERITIES, strictestTlp } from './enums.js';
 import { t } from './i18n.js';
-import { formatTime, now } from './time.js';
+import { DAY_MS, formatTime, now } from './time.js';
 
 /** Contact roles and phone types, in the order in which to call them. */
 const ROLE_CALL_ORDER = ['duty-officer', 'crisis', 'head', 'liaison', 'technical'];
 const PHONE_CALL_ORDER = ['emergency', 'voice', 'mobile', 'satellite'];
-/** An extreme alert that stays unacknowledged for this long is escalated to the next person on the shift. */
-export const ESCALATION_MS = 10 * 60000;
+/** Maximum number of alerts in `state.alerts`. */
+const CACHED_ALERTS_MAX = 500;
+/** A contact must be verified again after this time. `vatra doctor` uses the same interval. */
+const VERIFICATION_INTERVAL_MS = 182 * DAY_MS;
+/** The kinds of attention item that an acknowledgement removes. */
+export const ACKNOWLEDGEABLE_KINDS = ['new', 'severity_raised', 'instruction_changed'];
 
 const state = {
   me: /** @type {Api<'Me'> | null} */ (null),
@@ -20,9 +24,16 @@ const state = {
   // These two are loaded at sign-in, before any view opens.
   status: /** @type {Api<'Status'>} */ ({}),
   charter: /** @type {Api<'CharterStatus'>} */ ({}),
-  /** Active alerts by ID. */
+  /** A cache of the alerts that were listed or changed most recently, by ID. */
   alerts: /** @type {Map<string, Alert>} */ (new Map()),
-  isLoaded: false,
+  /** The IDs of the rows that the board showed last. */
+  boardOrder: /** @type {string[]} */ ([]),
+  /** The attention list, or null until it has loaded. */
+  attention: /** @type {Api<'Attention'> | null} */ (null),
+  /** The reason why the attention list could not be updated, or null. */
+  attentionError: /** @type {string | null} */ (null),
+  /** The running exercises, or null until they have loaded. */
+  exercises: /** @type {Api<'ExerciseStatus'>[] | null} */ (null),
   contacts: /** @type {Map<string, Contact>} */ (new Map()),
   /** Assignments at this site, by alert ID. */
   claims: /** @type {Map<string, Api<'ClaimedAlert'>>} */ (new Map()),
@@ -52,6 +63,7 @@ export function readOnlyReason(alert) {
   const { store, name: node } = state.status;
   if (state.offlineSince) return t('error.offline', { node });
   if (!hasRole('contributor')) return t('error.readOnlyToken');
+  if (alert && isObserver(ownMember())) return t('error.observer');
   if (alert && !mayAddress(alert.audience)) return t('error.audienceForbidden');
   if (store.state === 'ok') return null;
   return store.reason
@@ -119,6 +131,31 @@ export function unreachableLabel(member) {
 export const withDefaults = alert => ({ responses: {}, conflicts: {}, members: {}, timeline: [], ...alert });
 
 /**
+ * Returns the version of an alert from a stream event, with the fields that only the board supplies.
+ * @param {Alert | null | undefined} before
+ * @param {Alert} alert
+ * @returns {Alert}
+ */
+export const updated = (before, alert) =>
+  before ? { ...alert, members: before.members, received_at: before.received_at, same_item: before.same_item } : alert;
+
+/**
+ * Adds an alert to the cache, and evicts the oldest entry if the cache is full.
+ * @param {Alert} alert
+ */
+export function remember(alert) {
+  state.alerts.delete(alert.id);
+  state.alerts.set(alert.id, alert);
+  if (state.alerts.size > CACHED_ALERTS_MAX) state.alerts.delete(required(state.alerts.keys().next().value));
+}
+
+/**
+ * Returns the status of an alert, which is `expired` for an active alert that has expired.
+ * @param {Alert} alert
+ */
+export const statusOf = ({ status, expired }) => (status === 'active' && expired ? 'expired' : status);
+
+/**
  * Converts a response from `/alerts/{id}/reach` to delivery marks by member.
  * @param {Api<'Reach'>} reach
  * @returns {Marks}
@@ -152,62 +189,41 @@ export function progressOf({ owner, audience, members: marks, responses }, membe
 }
 
 /**
- * Returns true for another member's alert that we have not acknowledged, or whose severity was raised since.
+ * Returns true if we have not acknowledged an alert, or if the node reports a change since we did.
  * @param {Alert} alert
  */
-export function isUnacknowledged({ owner, responses }) {
+export function needsAcknowledgement({ id, responses }) {
   const response = responses[ownMember()];
-  return owner !== ownMember() && (!response?.acknowledged || Boolean(response.outdated));
+  if (!response?.acknowledged || response.outdated) return true;
+  return Boolean(state.attention?.items.some(item => item.alert === id && item.kind === 'instruction_changed'));
 }
 
 /**
- * Compares alerts in board order: real before exercise, then highest severity, then newest.
- * @param {Alert} a
- * @param {Alert} b
- */
-export const bySeverityAndAge = (a, b) =>
-  Number(Boolean(a.exercise)) - Number(Boolean(b.exercise)) || bySeverity(a, b) || newestFirst(a, b);
-/**
- * @param {Alert} a
- * @param {Alert} b
- */
-const bySeverity = (a, b) => SEVERITIES.indexOf(a.severity) - SEVERITIES.indexOf(b.severity);
-// Compare the timestamps as strings. Parsing them is too slow for a board of ten thousand alerts.
-/**
- * @param {Alert} a
- * @param {Alert} b
- */
-const newestFirst = (a, b) => Number(a.issued_at < b.issued_at) - Number(a.issued_at > b.issued_at);
-
-const realAlerts = () => [...state.alerts.values()].filter(alert => !alert.exercise);
-
-/** Returns the alerts that announce running exercises. */
-export const exercises = () =>
-  [...state.alerts.values()].filter(alert => alert.exercise && alert.external_id === 'exercise');
-
-/** Returns the unacknowledged flash alerts, by highest severity and then oldest first. */
-export const unacknowledgedFlashAlerts = () =>
-  realAlerts()
-    .filter(alert => alert.class === 'flash' && isUnacknowledged(alert))
-    .sort((a, b) => bySeverity(a, b) || newestFirst(b, a));
-
-/** Returns the extreme alerts that have been unacknowledged for `ESCALATION_MS` or longer. */
-export const overdueAlerts = () =>
-  unacknowledgedFlashAlerts().filter(
-    alert => alert.severity === 'extreme' && now() - Date.parse(alert.raised_at ?? receivedAt(alert)) >= ESCALATION_MS,
-  );
-
-/**
- * Returns the time at which this node received an alert, or the issue time if that is not known yet.
+ * Returns true if the console should ask for an acknowledgement. Our own alerts and imports need none.
  * @param {Alert} alert
  */
-export const receivedAt = alert => alert.received_at ?? alert.issued_at;
+export const isUnacknowledged = alert =>
+  alert.owner !== ownMember() && alert.class !== 'bulk' && needsAcknowledgement(alert);
 
 /**
- * Returns the active alerts that a member has not received. If it is unreachable, they must be reported by phone.
- * @param {string} member
+ * Compares alerts in board order: real before exercise, then by class, then by severity.
+ * @param {Pick<Alert, 'exercise' | 'class' | 'severity'>} a
+ * @param {Pick<Alert, 'exercise' | 'class' | 'severity'>} b
  */
-export const undeliveredTo = member => realAlerts().filter(alert => progressOf(alert, member).mark === 'missing');
+export const byUrgency = (a, b) =>
+  (a.exercise?.name ?? '').localeCompare(b.exercise?.name ?? '') ||
+  CLASSES.indexOf(a.class) - CLASSES.indexOf(b.class) ||
+  SEVERITIES.indexOf(a.severity) - SEVERITIES.indexOf(b.severity);
+
+export const exercises = () => state.exercises ?? [];
+
+/** Returns our member's contacts, sorted by name. */
+export const ownContacts = () =>
+  [...state.contacts.values()].filter(item => item.owner === ownMember()).sort((a, b) => a.name.localeCompare(b.name));
+
+/** @param {Contact} contact */
+export const needsVerification = contact =>
+  now() - Date.parse(contact.last_verified ?? contact.issued_at) >= VERIFICATION_INTERVAL_MS;
 
 /**
  * Returns a member's current duty contact, the people on shift, all their phone numbers in calling order, and the
@@ -274,7 +290,7 @@ export const subscribe = listener => listeners.add(listener);
  */
 export function emit(record) {
   if (!pendingChanges) {
-    pendingChanges = { alerts: new Set(), arrived: new Set(), urgent: new Set() };
+    pendingChanges = { alerts: new Map(), arrived: new Set(), addedItems: [] };
     setTimeout(flush, Math.max(0, nextFlushAt - performance.now()));
   }
   record(pendingChanges);

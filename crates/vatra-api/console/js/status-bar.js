@@ -4,16 +4,15 @@ import state, {
   connectionOf,
   fullNameOf,
   isUnreachable,
+  needsVerification,
   onDuty,
   otherMembers,
-  overdueAlerts,
+  ownContacts,
   ownMember,
-  receivedAt,
-  unacknowledgedFlashAlerts,
-  undeliveredTo,
 } from './state.js';
 import { h, patch, required, separated } from './dom.js';
-import { formatList, label, rich, t } from './i18n.js';
+import { attentionItems, callsTo, escalatedItems, headline } from './attention.js';
+import { IS_REVIEWED, formatList, rich, t } from './i18n.js';
 import { formatAgo, formatSeconds, formatTime } from './time.js';
 
 /** Maximum number of unreachable members that get an item each. More are combined into one item. */
@@ -29,21 +28,24 @@ bar.setAttribute('aria-label', t('statusBar.label'));
  */
 const item = (kind, href, ...messages) => h('a', { class: kind, href }, separated(' · ', ...messages));
 
-function unacknowledged() {
-  const [first, ...more] = unacknowledgedFlashAlerts();
+function attention() {
+  const [items, [escalated]] = [attentionItems(), escalatedItems()];
+  const first = escalated ?? items.at(0);
   return (
     first &&
     item(
       first.severity,
-      `#/alert/${first.id}`,
-      rich('statusBar.unacknowledged', {
-        severity: label('severity', first.severity),
-        ago: formatAgo(receivedAt(first)),
-      }),
-      more.length > 0 && t('statusBar.moreAlerts', { count: more.length }),
-      overdueAlerts().includes(first) && escalation(),
+      `#/alert/${first.alert}`,
+      rich('statusBar.attention', { headline: headline(first), ago: formatAgo(first.at) }),
+      items.length > 1 && t('statusBar.moreAlerts', { count: items.length - 1 }),
+      escalated && escalation(),
     )
   );
+}
+
+function unverifiedContacts() {
+  const count = ownContacts().filter(needsVerification).length;
+  return count > 0 && item('late', '#/roster', t('contacts.unverified', { count }));
 }
 
 /** Names the second person on our own shift, with a phone number. */
@@ -70,8 +72,10 @@ const drills = () =>
   );
 
 /** @param {Api<'Status'>} status */
-const streamFailure = ({ name }) =>
-  state.streamError && item('bad', '#/board', rich('statusBar.noUpdates', { node: name, reason: state.streamError }));
+function streamFailure({ name }) {
+  const reason = state.streamError ?? state.attentionError;
+  return reason && item('bad', '#/board', rich('statusBar.noUpdates', { node: name, reason }));
+}
 
 /** @param {Api<'Status'>} status */
 const readOnly = ({ store }) =>
@@ -103,7 +107,7 @@ function outages(others, unreachable) {
   }
   return unreachable.map(member => {
     const { since } = connectionOf(member);
-    const count = undeliveredTo(member).length;
+    const count = callsTo(member).length;
     return item(
       'off',
       '#/roster',
@@ -150,12 +154,14 @@ export function renderStatusBar() {
       : t('statusBar.reachable', { reachable: others.length - unreachable.length, count: others.length });
   patch(
     bar,
-    unacknowledged(),
+    attention(),
     drills(),
     readOnly(status),
     streamFailure(status),
     outages(others, unreachable),
     backlogs(others),
+    unverifiedContacts(),
+    !IS_REVIEWED && h('span', { class: 'unreviewed' }, t('app.unreviewed')),
     h('span', { class: 'reachable', title: others.map(fullNameOf).join('; ') }, summary),
   );
 }

@@ -1,12 +1,12 @@
 // Time and duration formatting. Times are shown in UTC and follow the node's clock, not the browser's.
 
-import { t } from './i18n.js';
-import { LOCALE } from './messages.js';
+import { LOCALE, t } from './i18n.js';
 
 /** The `Date` header has a resolution of one second, so smaller offsets are ignored. */
 const TOLERANCE_MS = 1500;
 
-export const DAY_MS = 864e5;
+export const HOUR_MS = 36e5;
+export const DAY_MS = 24 * HOUR_MS;
 
 let offsetMs = 0;
 
@@ -37,6 +37,12 @@ export function formatTime(timestamp) {
     Math.abs(now() - at.getTime()) < 6 * DAY_MS ? { weekday: 'short' } : { day: 'numeric', month: 'short', year };
   return t('time.dayAndTime', { day: at.toLocaleDateString(LOCALE, { ...style, timeZone: 'UTC' }), time });
 }
+
+/**
+ * Formats a time in full, for a page that is read later: `2026-03-04 14:02`.
+ * @param {string | number} timestamp
+ */
+export const formatDateTime = timestamp => new Date(timestamp).toISOString().slice(0, 16).replace('T', ' ');
 
 /** @param {number} milliseconds */
 function splitDuration(milliseconds) {
@@ -74,10 +80,10 @@ export const formatSeconds = seconds =>
   seconds < 90 ? t('duration.seconds', { seconds }) : t('duration.minutes', { minutes: Math.round(seconds / 60) });
 
 /**
- * Returns the current time in a time zone as `{ time: '16:47', offset: 'UTC+2', isNight }`, or null without a valid zone.
+ * Returns the time `at` in a time zone as `{ time: '16:47', offset: 'UTC+2', isNight }`, or null without a valid zone.
  * @param {string | null | undefined} zone
  */
-export function localTime(zone) {
+export function localTime(zone, at = now()) {
   // Without a zone, `Intl` would use the browser's.
   if (!zone) return null;
   try {
@@ -87,7 +93,7 @@ export function localTime(zone) {
       hour: '2-digit',
       minute: '2-digit',
       timeZoneName: 'shortOffset',
-    }).formatToParts(now());
+    }).formatToParts(at);
     /** @param {string} type */
     const part = type => parts.find(item => item.type === type)?.value ?? '';
     const hour = Number(part('hour'));

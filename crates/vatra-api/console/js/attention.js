@@ -1,0 +1,109 @@
+// Queries on the node's attention list, and the text of its items. The node alone decides what needs attention.
+
+import state, { ACKNOWLEDGEABLE_KINDS } from './state.js';
+import { h, srOnly } from './dom.js';
+import { label, rich, t } from './i18n.js';
+import { textOf } from './language.js';
+import { phoneLink } from './phones.js';
+import { now } from './time.js';
+
+/** An extreme alert that stays unacknowledged for this long is escalated to the next person on the shift. */
+export const ESCALATION_MS = 10 * 60000;
+
+/** Returns the open items, most urgent first. The list is empty until it has loaded. */
+export const attentionItems = () => state.attention?.items ?? [];
+
+/** @param {string} id */
+export const itemsOf = id => attentionItems().filter(item => item.alert === id);
+
+/**
+ * Returns the items about alerts that must be reported to `member` by phone.
+ * @param {string} member
+ */
+export const callsTo = member => attentionItems().filter(item => item.kind === 'undelivered' && item.member === member);
+
+/** @param {AttentionItem} item */
+export const identityOf = ({ alert, key }) => `${alert} ${key}`;
+
+/**
+ * Returns the items of `next` that are news to a user who has seen `previous`.
+ * @param {Api<'Attention'>} previous
+ * @param {Api<'Attention'>} next
+ * @param {number} previousAt The time at which `previous` was requested.
+ */
+export function addedItems(previous, next, previousAt) {
+  const identities = new Set(previous.items.map(identityOf));
+  const alerts = new Set(previous.items.map(item => item.alert));
+  // When items are cleared from a truncated list, older ones take their place.
+  /** @param {AttentionItem} item */
+  const wasOmitted = ({ kind, alert, at }) =>
+    previous.truncated && kind === 'new' && !alerts.has(alert) && Date.parse(at) < previousAt - 60000;
+  return next.items.filter(item => !identities.has(identityOf(item)) && !wasOmitted(item));
+}
+
+/** Returns the items of active extreme alerts that have awaited an acknowledgement for `ESCALATION_MS` or longer. */
+export const escalatedItems = () =>
+  attentionItems().filter(
+    item =>
+      ACKNOWLEDGEABLE_KINDS.includes(item.kind) &&
+      item.class === 'flash' &&
+      item.severity === 'extreme' &&
+      item.status === 'active' &&
+      now() - Date.parse(item.at) >= ESCALATION_MS,
+  );
+
+/**
+ * Returns the title of an item's alert. It is translated only if the console has loaded that version of the alert.
+ * @param {AttentionItem} item
+ */
+export function itemText({ alert, title }) {
+  const loaded = state.alerts.get(alert);
+  return textOf(loaded?.title === title ? loaded : { title });
+}
+
+/**
+ * Describes an item in a few words, which contain no text of the alert.
+ * @param {AttentionItem} item
+ */
+export function headline(item) {
+  const member = item.member ?? item.owner;
+  const [severity, status] = [label('severity', item.severity), label('alertStatus', item.status)];
+  const isActive = item.status === 'active';
+  switch (item.kind) {
+    case 'new':
+      return isActive ? t('attention.new', { member, severity }) : t('attention.newButEnded', { member, status });
+    case 'severity_raised':
+      return t('attention.severityRaised', { previous: label('severity', item.previous_severity), severity });
+    case 'instruction_changed':
+      return t('attention.instructionChanged');
+    case 'ended':
+      return t('alert.inactive', { status });
+    case 'question':
+      return t('attention.question', { member });
+    case 'assistance':
+      return t('attention.assistance', { member });
+    case 'overdue':
+      return t('attention.overdue', { member });
+    case 'undelivered':
+      return isActive ? t('attention.undelivered', { member }) : t('attention.endingUndelivered', { member, status });
+    default:
+      return t('attention.title');
+  }
+}
+
+/** @param {Api<'DiffSpan'>} span */
+function diffSpan({ change, text }) {
+  if (change === 'removed') return h('del', srOnly(`${t('attention.removed')} `), text);
+  return change === 'added' ? h('ins', srOnly(`${t('attention.added')} `), text) : text;
+}
+
+/**
+ * Renders the diff, the text or the number to call. Returns null if the item has none.
+ * @param {AttentionItem} item
+ */
+export function itemDetail({ kind, diff, text, phone }) {
+  if (phone) return rich('attention.call', { number: phoneLink(phone, 'link') });
+  if (kind === 'overdue' || kind === 'undelivered') return t('member.noPhone');
+  if (diff?.length) return h('bdi', diff.map(diffSpan));
+  return text ? h('bdi', text) : null;
+}
