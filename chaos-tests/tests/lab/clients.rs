@@ -68,3 +68,17 @@ fn two_duty_desks_use_console_in_browser() -> anyhow::Result<()> {
     run(&mut desks)?;
     Ok(())
 }
+
+#[test]
+fn two_duty_desks_work_an_incident_across_a_partition() -> anyhow::Result<()> {
+    let lab = Lab::running(&LabConfig::of(&["UA", "LT"]))?;
+    let Some(mut desks) = browser_command("incident.py", &[], &[lab.client(0), lab.client(1)]) else { return Ok(()) };
+    let data = scripts_dir().join("../../crates/vatra-formats/data");
+    for feed in ["kev/kev-extract.json", "misp/misp-telebots.json", "misp/misp-turla-crutch-event.json"] {
+        let path = data.join(feed).display().to_string();
+        let import = ["alert", "import", path.as_str(), "--unlabelled-tlp", "clear", "--include-unpublished"];
+        lab.cli(1).run(import)?.expect_code(0)?;
+    }
+    run(&mut desks)?;
+    Ok(())
+}
