@@ -594,6 +594,7 @@ class SameItem(TypedDict):
     severity: Severity
     status: AlertStatus
     title: str
+    tlp: Tlp
 
 
 _AlertListItemRequired = TypedDict("_AlertListItemRequired", {

@@ -138,6 +138,7 @@ pub struct SameItem {
     pub owner: MemberCode,
     pub status: AlertStatus,
     pub severity: Severity,
+    pub tlp: vatra_model::schema::enums::Tlp,
     pub title: String,
     pub issued_at: WallMs,
 }

@@ -2,7 +2,7 @@
 
 import { currentUser, nameOf, needsAcknowledgement, ownMember, readOnlyReason } from './state.js';
 import { h, kbd, separated } from './dom.js';
-import { request } from './api.js';
+import { ApiError, request } from './api.js';
 import { errorLine, openDialog, submit } from './dialog.js';
 import { newKey } from './draft.js';
 import { shortcutOf } from './keyboard.js';
@@ -15,11 +15,40 @@ import { formatTime, now } from './time.js';
 import { toast } from './toast.js';
 
 /**
- * Updates this member's response. Omitted fields keep their values.
+ * Updates this member's response, provided that `isAsShown` accepts the alert that the node has now.
  * @param {string} id
  * @param {Api<'ResponseDraft'>} fields
+ * @param {(current: Api<'AlertDetail'>) => boolean | Promise<boolean>} isAsShown
  */
-export const sendResponse = (id, fields) => request('PUT', '/alerts/{id}/response', { id, body: fields });
+export async function respondIfUnchanged(id, fields, isAsShown) {
+  // An edit that the user need not read, such as a new serial number, can fall between the two requests.
+  for (let attempt = 0; attempt < 3; attempt++) {
+    const { data, etag } = await request('GET', '/alerts/{id}', { id });
+    if (!(await isAsShown(data))) break;
+    try {
+      return await request('PUT', '/alerts/{id}/response', { id, body: fields, headers: { 'If-Match': etag } });
+    } catch (error) {
+      if (!(error instanceof ApiError && error.status === 412)) throw error;
+    }
+  }
+  throw new Error(t('response.changed'));
+}
+
+/**
+ * Updates this member's response to the alert as it is `shown`. Omitted fields keep their values.
+ * @param {Alert} shown
+ * @param {Api<'ResponseDraft'>} fields
+ */
+export function sendResponse(shown, fields) {
+  const { id, severity, status, instruction } = shown;
+  if (!fields.acknowledged) return request('PUT', '/alerts/{id}/response', { id, body: fields });
+  // An acknowledgement clears the attention items about changes, so it must not cover one that the user has not seen.
+  return respondIfUnchanged(
+    id,
+    fields,
+    current => current.severity === severity && current.status === status && current.instruction === instruction,
+  );
+}
 
 /** Returns the response fields for an acknowledgement by the current user. */
 export const acknowledgement = () => ({ acknowledged: { by: currentUser().name } });
@@ -39,7 +68,7 @@ export function openResponseDialog(alert, onClose) {
   /** @param {Api<'Assessment'> | null} assessment */
   const respond = assessment =>
     submit(dialog, problem, async () => {
-      await sendResponse(alert.id, { ...(needsAck && acknowledgement()), ...(assessment && { assessment }) });
+      await sendResponse(alert, { ...(needsAck && acknowledgement()), ...(assessment && { assessment }) });
       toast(
         assessment
           ? t('response.statusSet', { status: statusLabel(assessment), title })
@@ -162,7 +191,7 @@ export function openSightingDialog(alert, indicator) {
       replaces: replaces.value || undefined,
     };
     submit(dialog, problem, async () => {
-      await sendResponse(alert.id, { sightings: [sighting] });
+      await sendResponse(alert, { sightings: [sighting] });
       toast(t('response.sent'));
     });
   };

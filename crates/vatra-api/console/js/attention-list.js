@@ -2,7 +2,7 @@
 
 import state, { ACKNOWLEDGEABLE_KINDS, byUrgency, isObserver, ownMember, readOnlyReason } from './state.js';
 import { h, patch } from './dom.js';
-import { acknowledgement, sendResponse } from './alert-dialogs.js';
+import { acknowledgement, respondIfUnchanged } from './alert-dialogs.js';
 import { messageOf, request } from './api.js';
 import { attentionItems, headline, identityOf, itemDetail, itemText, itemsOf } from './attention.js';
 import { formatNumber, t } from './i18n.js';
@@ -58,8 +58,15 @@ function itemList(items, container, onReply) {
   /** @param {AttentionItem[]} targets */
   const clear = targets => act(clearItems(targets), t('attention.cleared', { count: targets.length }));
   /** @param {AttentionItem} item */
-  const acknowledge = item =>
-    act(sendResponse(item.alert, acknowledgement()), t('response.acknowledged', { title: itemText(item).title }));
+  const acknowledge = item => {
+    const shown = new Set(itemsOf(item.alert).map(identityOf));
+    const isAsShown = async () => {
+      const { data } = await request('GET', '/attention');
+      return data.items.every(other => other.alert !== item.alert || shown.has(identityOf(other)));
+    };
+    const writing = respondIfUnchanged(item.alert, acknowledgement(), isAsShown);
+    return act(writing, t('response.acknowledged', { title: itemText(item).title }));
+  };
   /** @param {AttentionItem} item */
   const row = item => {
     const { kind, member } = item;

@@ -78,6 +78,8 @@ export function headline(item) {
       return t('attention.instructionChanged');
     case 'ended':
       return t('alert.inactive', { status });
+    case 'reopened':
+      return t('attention.reopened');
     case 'question':
       return t('attention.question', { member });
     case 'assistance':

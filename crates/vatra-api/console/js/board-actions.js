@@ -45,13 +45,13 @@ const ACTIONS = [
   {
     name: t('alert.acknowledge'),
     appliesTo: alert => isOthers(alert) && needsAcknowledgement(alert),
-    prepare: alert => () => sendResponse(alert.id, acknowledgement()),
+    prepare: alert => () => sendResponse(alert, acknowledgement()),
   },
   {
     name: statusLabel('not-affected'),
     appliesTo: alert => isOthers(alert) && alert.responses[ownMember()]?.assessment !== 'not-affected',
     prepare: alert => () =>
-      sendResponse(alert.id, { ...(needsAcknowledgement(alert) && acknowledgement()), assessment: 'not-affected' }),
+      sendResponse(alert, { ...(needsAcknowledgement(alert) && acknowledgement()), assessment: 'not-affected' }),
   },
   {
     name: t('selection.markViewed'),
@@ -59,7 +59,7 @@ const ACTIONS = [
       const { seen_at: seenAt, acknowledged } = alert.responses[ownMember()] ?? {};
       return isOthers(alert) && !seenAt && !acknowledged;
     },
-    prepare: alert => () => sendResponse(alert.id, { seen_at: new Date(now()).toISOString() }),
+    prepare: alert => () => sendResponse(alert, { seen_at: new Date(now()).toISOString() }),
   },
   {
     name: t('selection.clearAttention'),

@@ -89,7 +89,7 @@ export function responseForm(id, currentAlert) {
     };
     setChildren(problem);
     try {
-      await sendResponse(id, {
+      await sendResponse(alert, {
         ...(isUnacknowledged(alert) && acknowledgement()),
         ...rest,
         ...((outlook || text) && { impact }),

@@ -51,7 +51,10 @@ impl Rules<'_> {
         if alert.owner != self.own && acknowledged.is_none() && self.cleared("new").is_none() {
             let key = format!("new={}.{}.{}", alert.severity, alert.status, alert.instruction_tag());
             let text = alert.instruction.as_deref().map(truncated);
-            let item = AttentionItem { at: self.received_at, text, ..self.item(AttentionKind::New, key, None) };
+            let is_edited = alert.modified_at.to_ms() > alert.issued_at;
+            let raised_at = is_edited.then(|| self.last_change(["severity", "class"], None)).flatten().map(|it| it.at);
+            let at = raised_at.filter(|at| *at > alert.issued_at).unwrap_or(self.received_at);
+            let item = AttentionItem { at, text, ..self.item(AttentionKind::New, key, None) };
             return Vec::from_iter(is_announced(alert.class, alert.kind).then_some(item));
         }
         let answered = acknowledged.and_then(|it| it.answered.as_ref());
