@@ -198,7 +198,7 @@ pub(crate) struct ApiState<S> {
     pub(crate) authenticator: Authenticator,
     pub(crate) logins: LoginCodes,
     pub(crate) inbox: Arc<InboxStorage>,
-    /// Serialises the release and rejection of inbox submissions.
+    /// Serialises the submission, release and rejection of drafts in the inbox.
     pub(crate) decisions: Arc<Semaphore>,
     pub(crate) origins: AllowedOrigins,
     pub(crate) feeds: FeedCache,

@@ -1,150 +1,273 @@
-//! The TAXII inbox: submitted STIX envelopes stay on this node as drafts until a user releases or rejects them.
+//! The inbox: drafts from TAXII clients and sources stay on this node until a user releases or rejects them.
+//!
+//! Each draft or withdrawal is a submission of its own. A submission is immutable: a newer version replaces it under
+//! another id, so a reviewer never releases content that arrived after the review.
 
+mod collection;
 mod storage;
 mod targets;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use bytes::Bytes;
-use serde::Deserialize;
+use serde_json::value::RawValue;
 use serde_json::{Value, json};
-use vatra_api_types::{Drafts, Problem, Submission, SubmissionState};
+use vatra_api_types::{Problem, Role, Submission, SubmissionState, WaitingDrafts};
 use vatra_formats::export::named_uuid;
 use vatra_formats::{Format, ImportDefaults, Imported, ImportedItem, import};
+use vatra_model::WallMs;
+use vatra_model::draft::AlertDraft;
 use vatra_model::schema::enums::Tlp;
 use vatra_model::view::WallUs;
-use vatra_model::{MemberCode, WallMs};
 
+use self::collection::{CollectedDraft, Group, Request};
+use self::storage::Entry;
 pub(crate) use self::storage::InboxStorage;
-pub(crate) use self::targets::Targets;
+pub(crate) use self::targets::{Targets, own_alerts};
 use crate::service::{Caller, blocking};
 
-/// Maximum number of alerts in one submission.
+/// Maximum number of alerts in one TAXII request.
 const DRAFTS_MAX: usize = 1_000;
+
+/// Drafts by external id. `None` withdraws the alert with that id.
+pub(crate) type Items = BTreeMap<String, Option<AlertDraft>>;
+
+/// The items of an envelope, and the number of its objects that are part of none, by type.
+pub(crate) struct Parsed {
+    pub(crate) items: Vec<(String, Option<AlertDraft>)>,
+    pub(crate) left_out: BTreeMap<String, usize>,
+}
 
 pub(crate) fn now() -> WallMs {
     WallMs(SystemTime::UNIX_EPOCH.elapsed().map_or(0, |since| u64::try_from(since.as_millis()).unwrap_or(u64::MAX)))
 }
 
-/// Collects the imported items with their external ids. Fails on the first invalid item, or unless there are 1 to
-/// `DRAFTS_MAX` items.
-pub(crate) fn collect_items(imported: impl Iterator<Item = Imported>) -> Result<Vec<(String, ImportedItem)>, Problem> {
-    let items = imported.take(DRAFTS_MAX + 1).map(|Imported { location: place, external_id, result, .. }| {
-        let item = result.map_err(|problem| {
-            Problem::field("objects", format!("{place}: {problem}"))
-                .with_remedy(problem.remedy.unwrap_or("correct the object and submit it again".to_owned()))
-        })?;
-        Ok((external_id, item))
-    });
-    let items = items.collect::<Result<Vec<_>, Problem>>()?;
-    if (1..=DRAFTS_MAX).contains(&items.len()) {
-        return Ok(items);
-    }
-    Err(Problem::field("objects", format!("objects must yield 1 to {DRAFTS_MAX} alerts"))
-        .with_remedy("send each report together with the objects that it references"))
-}
-
-/// Parses an envelope into drafts without an audience. The audience is chosen on release.
-pub(crate) fn parse_drafts(envelope: &[u8]) -> Result<Drafts, Problem> {
+/// Parses an envelope into drafts without an audience, or only into the one with the external id `only`.
+///
+/// Unlabelled objects get `unlabelled_tlp`, or else TLP:AMBER+STRICT. Alerts that were exported by
+/// `federation` are left out. Fails on the first invalid item.
+fn parse_envelope(
+    envelope: &[u8],
+    federation: &str,
+    unlabelled_tlp: Option<Tlp>,
+    only: Option<&str>,
+) -> Result<Parsed, Problem> {
+    // With an audience, the importer accepts every label, so the same objects form the same drafts at every stage.
     let defaults = ImportDefaults {
-        unlabelled_tlp: Some(Tlp::Green),
+        unlabelled_tlp,
         audience: Some(vec!["@all".to_owned()]),
+        federation: Some(federation.to_owned()),
         ..ImportDefaults::default()
     };
-    let (mut importer, mut parsed) = (import(envelope, Format::Stix, &defaults), Drafts::default());
-    for (external_id, item) in collect_items(&mut importer)? {
-        match item {
-            ImportedItem::Alert(mut draft) => {
-                draft.audience = None;
-                parsed.drafts.push(json!(draft));
+    let (mut importer, mut items) = (import(envelope, Format::Stix, &defaults), Vec::new());
+    for Imported { location, external_id, result, .. } in &mut importer {
+        let draft = match result {
+            _ if only.is_some_and(|only| only != external_id) => continue,
+            // The draft is reviewed, so its class follows from its severity instead of being `bulk`.
+            Ok(ImportedItem::Alert(draft)) => Some(AlertDraft { audience: None, class: None, ..*draft }),
+            Ok(ImportedItem::Withdrawn { .. }) => None,
+            Err(problem) => {
+                return Err(Problem::field("objects", format!("{location}: {problem}"))
+                    .with_remedy(problem.remedy.unwrap_or("correct the object and submit it again".to_owned())));
             }
-            ImportedItem::Withdrawn { .. } => parsed.withdrawn.push(external_id),
+        };
+        if items.len() == DRAFTS_MAX {
+            return Err(Problem::field("objects", format!("objects must yield at most {DRAFTS_MAX} alerts"))
+                .with_remedy("send them in several requests"));
         }
+        items.push((external_id, draft));
     }
-    Ok(Drafts { left_out: importer.skipped().clone(), ..parsed })
+    Ok(Parsed { items, left_out: importer.skipped().clone() })
 }
 
-/// Returns the id and version of each object in the envelope. The version defaults to `at`.
-fn object_versions(envelope: &[u8], at: WallMs) -> Result<Value, Problem> {
-    #[derive(Deserialize)]
-    struct Envelope {
-        objects: Vec<Object>,
+/// Reads the content of a pending submission. `unlabelled_tlp` applies to STIX objects without a label.
+pub(crate) fn read_items(
+    storage: &InboxStorage,
+    submission: &Submission,
+    federation: &str,
+    unlabelled_tlp: Option<Tlp>,
+) -> Result<Parsed, Problem> {
+    let (envelope, only) = (storage.envelope_of(&submission.id)?, submission.external_id.as_deref());
+    if !submission.from_source {
+        return parse_envelope(&envelope, federation, unlabelled_tlp, only);
     }
-    #[derive(Deserialize)]
-    struct Object {
-        id: String,
-        created: Option<String>,
-        modified: Option<String>,
-    }
-    let envelope: Envelope = serde_json::from_slice(envelope).map_err(|error| match error.is_data() {
-        true => Problem::field("objects", "objects must be a list of STIX objects, each with an id"),
-        false => Problem::bad_request(format!("request body is not valid JSON: {error}")),
-    })?;
-    let version =
-        |Object { id, created, modified }| json!({"id": id, "version": modified.or(created).unwrap_or(at.to_string())});
-    Ok(envelope.objects.into_iter().map(version).collect())
+    let read = || {
+        let all: BTreeMap<String, &RawValue> = serde_json::from_slice(&envelope).ok()?;
+        Some(vec![(only?.to_owned(), serde_json::from_str(all.get(only?)?.get()).ok()?)])
+    };
+    let items = read().ok_or_else(|| Problem::fault("the stored draft is corrupt").with_remedy("reject it"))?;
+    Ok(Parsed { items, left_out: BTreeMap::new() })
 }
 
-/// Stores an envelope and returns its TAXII status resource. Resubmitting the same bytes with the same token is
-/// idempotent.
-pub(crate) async fn submit(storage: &Arc<InboxStorage>, caller: &Caller, envelope: Bytes) -> Result<Value, Problem> {
-    let (by, at) = (caller.name().to_owned(), now());
-    let (clearance, may_address) = (caller.clearance(), caller.may_address().map(<[MemberCode]>::to_vec));
-    blocking(storage.clone(), move |storage| {
-        let (versions, parsed) = (object_versions(&envelope, at)?, parse_drafts(&envelope)?);
-        let new = Submission {
-            id: named_uuid(&[by.as_bytes(), &envelope]).to_string(),
-            by,
-            clearance,
-            may_address,
+/// Returns a pending submission for each item. The first has the id of the request.
+fn entries<'a>(
+    request: &str,
+    submitter: &Caller,
+    bytes: usize,
+    items: impl Iterator<Item = (&'a String, &'a Option<AlertDraft>)>,
+) -> Vec<Entry> {
+    let at = now();
+    let entry = |(index, (external_id, draft)): (usize, (&String, &Option<AlertDraft>))| Entry {
+        submission: Submission {
+            id: match index {
+                0 => request.to_owned(),
+                _ => named_uuid(&[request.as_bytes(), external_id.as_bytes()]).to_string(),
+            },
+            by: submitter.name().to_owned(),
+            from_source: false,
+            clearance: submitter.clearance(),
+            may_address: submitter.may_address().map(<[_]>::to_vec),
             at,
-            bytes: envelope.len(),
-            tlp: parsed.drafts.iter().filter_map(|draft| Tlp::find(draft["tlp"].as_str()?)).max().unwrap_or(Tlp::Green),
-            title: parsed.drafts.first().and_then(|draft| draft["title"].as_str()).unwrap_or("A withdrawal").to_owned(),
-            drafts: parsed.drafts.len() + parsed.withdrawn.len(),
+            bytes,
+            external_id: Some(external_id.clone()),
+            tlp: draft.as_ref().map_or(Tlp::Green, |draft| draft.tlp),
+            title: draft.as_ref().map_or("A withdrawal", |draft| &draft.title).to_owned(),
+            drafts: 1,
             state: SubmissionState::Pending,
             decided_at: None,
             decision: None,
             alerts: Vec::new(),
             kept: BTreeMap::new(),
-        };
-        status_of(storage, &storage.add(new, &envelope, versions.to_string().as_bytes())?)
-    })
-    .await
+        },
+        digest: digest(draft.as_ref()),
+        modified: draft.as_ref().and_then(|draft| draft.source_modified),
+        has_indicators: draft.as_ref().is_some_and(|draft| !draft.indicators.is_empty()),
+        is_partial: draft.as_ref().is_some_and(|draft| draft.source_partial),
+        is_update_only: draft.as_ref().is_some_and(|draft| draft.update_only),
+    };
+    items.enumerate().map(entry).collect()
 }
 
+fn digest(draft: Option<&AlertDraft>) -> String {
+    named_uuid(&[&serde_json::to_vec(&draft).unwrap_or_default()]).to_string()
+}
+
+/// Stores the drafts of a TAXII request, together with related objects that the token sent before, and returns the
+/// request's status resource. Resubmitting the same bytes with the same token is idempotent.
+pub(crate) fn submit(storage: &InboxStorage, caller: &Caller, federation: &str, body: &[u8]) -> Result<Value, Problem> {
+    let (by, at) = (caller.name(), now());
+    let hash = |bytes: &[u8]| named_uuid(&[by.as_bytes(), bytes]).to_string();
+    let ((group, versions), body_hash) = (Group::parse(body, at)?, hash(body));
+    let mut collections = storage.collections.lock();
+    collections.retain(|_, collection| collection.expire(at));
+    let collection = collections.entry(by.to_owned()).or_default();
+    if let Some(repeated) = collection.requests().find(|request| request.body_hash == body_hash) {
+        return Ok(status_of(&repeated.id, repeated.at, &repeated.versions, &storage.request(&repeated.id)?));
+    }
+    let (mut group, combined) = collection.combine(group);
+    let envelope = combined.as_ref().map_or(body, String::as_bytes);
+    let (id, items) = (hash(envelope), parse_envelope(envelope, federation, Some(Tlp::Green), None)?.items);
+    let new = entries(&id, caller, envelope.len(), items.iter().map(|(external_id, draft)| (external_id, draft)));
+    let drafts = new.iter().zip(&items).map(|(entry, (_, draft))| CollectedDraft::new(entry, draft.as_ref()));
+    let absorbed = group.replace_drafts(drafts.collect());
+    if storage.request(&id)?.is_empty() {
+        let superseded = storage.superseded_by(&new)?;
+        storage.add(&id, new, envelope, versions.as_bytes(), &(&absorbed | &superseded))?;
+    }
+    let status = status_of(&id, at, &versions, &storage.request(&id)?);
+    collection.insert(group, Request { id, body_hash, at, versions });
+    Ok(status)
+}
+
+/// Stores the items of a source, except those that it has last submitted with the same content.
+///
+/// `published` has the external ids of the member's active alerts. Any other withdrawal only removes a waiting draft.
+pub(crate) fn submit_from_source(
+    storage: &InboxStorage,
+    source: &str,
+    mut items: Items,
+    published: &BTreeSet<String>,
+) -> Result<(), Problem> {
+    let (mut latest, mut obsolete) = (BTreeMap::new(), BTreeSet::new());
+    let is_moot = |id: &String, draft: &Option<AlertDraft>| draft.is_none() && !published.contains(id);
+    for Entry { submission, digest, .. } in storage.entries(|it| it.from_source && it.by == source)? {
+        let Some(external_id) = submission.external_id else { continue };
+        if items.get(&external_id).is_some_and(|draft| is_moot(&external_id, draft)) {
+            obsolete.insert(submission.id);
+        }
+        latest.insert(external_id, digest);
+    }
+    items.retain(|id, draft| !is_moot(id, draft) && latest.get(id) != Some(&digest(draft.as_ref())));
+    let envelope = serde_json::to_vec(&items).map_err(|error| Problem::fault(error.to_string()))?;
+    let request = named_uuid(&[source.as_bytes(), &now().0.to_be_bytes(), &envelope]).to_string();
+    // Only an administrator can configure a source, so only the reviewer's permissions limit its release.
+    let mut new = entries(&request, &Caller::new(source, Role::Admin, Tlp::Red), envelope.len(), items.iter());
+    new.iter_mut().for_each(|entry| entry.submission.from_source = true);
+    obsolete.extend(storage.superseded_by(&new)?);
+    storage.add(&request, new, &envelope, b"[]", &obsolete)
+}
+
+/// Returns the status resource of one of the caller's TAXII requests.
 pub(crate) async fn status(storage: &Arc<InboxStorage>, caller: &Caller, id: &str) -> Result<Value, Problem> {
     let (by, id) = (caller.shared_name(), id.to_owned());
     blocking(storage.clone(), move |storage| {
-        let found = storage.list()?.into_iter().find(|submission| submission.id == id && *submission.by == *by);
-        status_of(storage, &found.ok_or_else(|| Problem::not_found("status resource not found for this token"))?)
+        let submissions = storage.request(&id)?;
+        if let Some(first) = submissions.first().filter(|first| *first.by == *by && !first.from_source) {
+            let versions = storage.read(&id, "versions")?;
+            return Ok(status_of(&id, first.at, &String::from_utf8_lossy(&versions), &submissions));
+        }
+        let collections = storage.collections.lock();
+        let found = collections.get(&*by).and_then(|collection| collection.requests().find(|it| it.id == id));
+        let request = found.ok_or_else(|| Problem::not_found("status resource not found for this token"))?;
+        Ok(status_of(&id, request.at, &request.versions, &[]))
     })
     .await
 }
 
-/// Builds the status resource of a submission (TAXII 2.1, section 4.3.1).
-fn status_of(storage: &InboxStorage, submission: &Submission) -> Result<Value, Problem> {
-    let mut objects: Vec<Value> = serde_json::from_slice(&storage.read(submission, "versions")?).unwrap_or_default();
-    objects.iter_mut().for_each(|object| {
-        object["message"] = submission.decision.as_deref().unwrap_or("awaiting manual review").into()
-    });
-    let (status_name, count, list) = match submission.state {
-        SubmissionState::Pending => ("pending", "pending_count", "pendings"),
-        SubmissionState::Released => ("complete", "success_count", "successes"),
-        SubmissionState::Rejected => ("complete", "failure_count", "failures"),
-    };
+/// Builds the status resource of a request from the state of its submissions (TAXII 2.1, section 4.3.1).
+fn status_of(id: &str, at: WallMs, versions: &str, submissions: &[Submission]) -> Value {
+    let objects: Vec<Value> = serde_json::from_str(versions).unwrap_or_default();
+    let by_object = BTreeMap::from_iter(submissions.iter().filter_map(|it| Some((it.external_id.as_deref()?, it))));
+    // An object that is only a part of a draft counts as rejected only if all drafts were.
+    let states = [SubmissionState::Pending, SubmissionState::Released, SubmissionState::Rejected];
+    let overall = states.into_iter().find_map(|state| submissions.iter().find(|it| it.state == state));
+    let is_pending = overall.is_some_and(|it| it.state == SubmissionState::Pending);
     let mut status = json!({
-        "id": submission.id, "status": status_name, "request_timestamp": WallUs::new(submission.at, 0),
+        "id": id, "status": if is_pending { "pending" } else { "complete" }, "request_timestamp": WallUs::new(at, 0),
         "total_count": objects.len(), "success_count": 0, "failure_count": 0, "pending_count": 0,
     });
-    (status[count], status[list]) = (objects.len().into(), objects.into());
-    Ok(status)
+    let mut lists = BTreeMap::<_, Vec<Value>>::new();
+    for mut object in objects {
+        let submission = by_object.get(object["id"].as_str().unwrap_or_default()).copied().or(overall);
+        let names = match submission.map(|it| it.state) {
+            Some(SubmissionState::Pending) => ("pending_count", "pendings"),
+            Some(SubmissionState::Released) | None => ("success_count", "successes"),
+            Some(SubmissionState::Rejected) => ("failure_count", "failures"),
+        };
+        let decision = submission.map(|it| it.decision.as_deref().unwrap_or("awaiting manual review"));
+        object["message"] = decision.unwrap_or("accepted; it has no draft of its own").into();
+        lists.entry(names).or_default().push(object);
+    }
+    for ((count, list), objects) in lists {
+        (status[count], status[list]) = (objects.len().into(), objects.into());
+    }
+    status
+}
+
+/// Counts the drafts that `caller` may review, by submitter. The result has no content of any draft.
+pub(crate) async fn waiting(storage: &Arc<InboxStorage>, caller: &Caller) -> Vec<WaitingDrafts> {
+    if caller.role() < Role::Contributor {
+        return Vec::new();
+    }
+    let clearance = caller.clearance();
+    let is_waiting = move |it: &Submission| it.state == SubmissionState::Pending && it.tlp <= clearance;
+    let pending = blocking(storage.clone(), move |storage| storage.entries(is_waiting)).await;
+    // An unreadable inbox must not hide the other attention items.
+    let pending = pending.inspect_err(|error| tracing::warn!(?error, "failed to read the inbox")).unwrap_or_default();
+    let mut counts = BTreeMap::new();
+    for Entry { submission: Submission { by, at, drafts, .. }, .. } in pending {
+        counts.entry(by.clone()).or_insert(WaitingDrafts { by, drafts: 0, since: at }).drafts += drafts;
+    }
+    counts.into_values().collect()
 }
 
 /// Returns the label of a submission, or `None` if it does not exist or the inbox cannot be read.
 pub(crate) async fn label_of(storage: &Arc<InboxStorage>, id: &str) -> Option<Tlp> {
-    let all = blocking(storage.clone(), InboxStorage::list).await.ok()?;
-    all.iter().find(|submission| submission.id == id).map(|submission| submission.tlp)
+    let id = id.to_owned();
+    let found = blocking(storage.clone(), move |storage| storage.entries(|it| it.id == id)).await.ok()?;
+    found.first().map(|entry| entry.submission.tlp)
 }
+
+#[cfg(test)]
+mod tests;

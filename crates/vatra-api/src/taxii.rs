@@ -202,18 +202,19 @@ async fn serve_collection<S: Service>(
         }
         (Method::POST, None) => {
             let media_type = call.request.headers().get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
-            if !media_type.is_some_and(|given| matches_media_type(given, &["application/taxii+json"])) {
+            let accepted = ["application/taxii+json", "application/stix+json"];
+            if !media_type.is_some_and(|given| matches_media_type(given, &accepted)) {
                 return Err(Problem::new(
                     StatusCode::UNSUPPORTED_MEDIA_TYPE,
                     "unsupported",
                     "Unsupported media type",
-                    format!("Content-Type must be {TAXII}"),
+                    format!("Content-Type must be {TAXII} or {STIX}"),
                 ));
             }
             let envelope = call.raw_body().await?;
             Ok(taxii_response(
                 StatusCode::ACCEPTED,
-                crate::inbox::submit(&call.api.shared.inbox, &call.caller, envelope).await?.to_string(),
+                call.api.submit_envelope(&call.caller, envelope).await?.to_string(),
             ))
         }
         _ => Err(Problem::forbidden("the inbox is write-only, and all other collections are read-only")),

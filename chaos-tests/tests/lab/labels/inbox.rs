@@ -1,4 +1,4 @@
-//! Inbox submissions that would change an existing alert.
+//! The labels and audiences of inbox submissions, and submissions that would change an existing alert.
 
 use chaos_tests::lab::{Client, text};
 use serde_json::{Value, json};
@@ -85,5 +85,37 @@ fn submission_is_bound_by_the_submitting_token() -> anyhow::Result<()> {
     let first = release(ua, &submission, "LT", 200)?;
     let second = release(ua, &submit(&tool, indicator("Second", 2, RED))?, "LT", 200)?;
     assert_eq!(first["alerts"], second["alerts"], "a tool may revise its own submission");
+    Ok(())
+}
+
+#[test]
+fn each_draft_is_announced_and_released_with_its_own_audience() -> anyhow::Result<()> {
+    let lab = lone_node()?;
+    let (ua, tool) = (lab.client(UA), token(&lab, UA, "tool --role subscriber --tlp red")?);
+    let junior = token(&lab, UA, "junior --role contributor --tlp green")?;
+    let mut secret = indicator("Secret", 1, RED);
+    secret["id"] = "indicator--8e2e2d2b-17d4-4cbf-938f-000000000002".into();
+    let bundle = json!({"type": "bundle", "objects": [indicator("Open", 1, CLEAR), secret]}).to_string().into_bytes();
+    let headers = [("content-type", "application/stix+json; version=2.1"), ("accept", "*/*")];
+    let status = tool.send_with(Method::POST, "/api/ops/collections/inbox/objects/", &headers, bundle)?;
+    let status = format!("/api/ops/status/{}/", text(&status.expect_status(202)?, "id"));
+
+    let waiting = |client: &Client| client.get("/api/v1/attention").map(|it| it.json()["inbox"][0]["drafts"].clone());
+    assert_eq!(json!([waiting(ua)?, waiting(&junior)?, waiting(&tool)?]), json!([2, 1, null]));
+    for command in [&["duty"][..], &["duty", "handover"]] {
+        let shown = lab.cli(UA).run(command)?.stdout;
+        assert!(shown.contains("Inbox: 2 drafts from tool") && !shown.contains("Secret"), "{shown}");
+    }
+    assert!(!ua.get("/api/v1/doctor")?.text.contains("old-copy"));
+
+    let items = ua.get("/api/v1/inbox")?.json()["items"].take();
+    let [open, secret] = [0, 1].map(|index| text(&items[index], "id"));
+    ua.post(&format!("/api/v1/inbox/{secret}/release"), &json!({}))?.expect_status(422)?;
+    let open = junior.post(&format!("/api/v1/inbox/{open}/release"), &json!({}))?.expect_status(200)?;
+    let status = tool.send_with(Method::GET, &status, &[("accept", "*/*")], Vec::new())?.expect_status(200)?;
+    assert_eq!(json!([status["status"], status["success_count"], status["pending_count"]]), json!(["pending", 1, 1]));
+    let secret = release(ua, &secret, "LT", 200)?;
+    let audience = |it: &Value| ua.alert(it["alerts"][0].as_str().unwrap_or_default()).map(|it| it["audience"].clone());
+    assert_eq!(json!([audience(&open)?, audience(&secret)?, waiting(ua)?]), json!([null, ["LT", "UA"], null]));
     Ok(())
 }

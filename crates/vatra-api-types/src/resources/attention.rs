@@ -13,6 +13,20 @@ pub struct Attention {
     pub items: Vec<AttentionItem>,
     /// Whether there may be more items. At most 200 of each kind are listed.
     pub truncated: bool,
+    /// The drafts in this node's inbox that the client may review. Absent if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub inbox: Vec<WaitingDrafts>,
+}
+
+/// The drafts of one submitter that wait for review.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct WaitingDrafts {
+    /// Name of the token or source that submitted them.
+    pub by: String,
+    /// Number of drafts and withdrawals.
+    pub drafts: usize,
+    /// Time of the oldest submission.
+    pub since: WallMs,
 }
 
 /// The reason why an alert needs attention.

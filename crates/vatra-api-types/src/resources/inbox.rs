@@ -1,4 +1,4 @@
-//! TAXII submissions and their review.
+//! Submissions to the inbox and their review.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -20,14 +20,17 @@ pub enum SubmissionState {
     Rejected,
 }
 
-/// A STIX envelope submitted over TAXII.
+/// A draft or withdrawal from a TAXII client or a source. A newer version replaces a pending one under another id.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[expect(missing_docs, reason = "the names are self-explanatory")]
 pub struct Submission {
-    /// Submission id, which is also the id of its TAXII status resource.
+    /// Submission id. The first submission of a TAXII request has the id of the status resource.
     pub id: String,
-    /// Name of the token that submitted the envelope.
+    /// Name of the token or source that submitted it.
     pub by: String,
+    /// Whether `by` names a source. Its draft can already have an audience.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub from_source: bool,
     /// Clearance of that token. The submission cannot change other tools' alerts above it.
     pub clearance: Tlp,
     /// The other members that the token may address. Absent if it is unrestricted.
@@ -35,12 +38,15 @@ pub struct Submission {
     pub may_address: Option<Vec<MemberCode>>,
     /// Time of submission.
     pub at: WallMs,
-    /// Size of the envelope, in bytes.
+    /// Size of the envelope that contains it, in bytes.
     pub bytes: usize,
-    /// Most restrictive TLP label in the envelope. Unlabelled objects count as green. After a release, it also
-    /// covers the alerts that were changed.
+    /// External id of the alert that a release would create, update or cancel.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub external_id: Option<String>,
+    /// TLP label of the draft. Unlabelled drafts and withdrawals count as green. After a release, it also covers the
+    /// alerts that were changed.
     pub tlp: Tlp,
-    /// Title of the first draft.
+    /// Title of the draft.
     pub title: String,
     /// Number of alerts that a release would create, update or cancel.
     pub drafts: usize,
@@ -74,7 +80,7 @@ pub struct Drafts {
     pub withdrawn: Vec<String>,
     /// Existing alerts that the release would update or cancel. Alerts above the client's clearance are omitted.
     pub changes: Vec<SubmissionTarget>,
-    /// Number of STIX objects that are not part of any alert, by type.
+    /// Number of STIX objects in its envelope that are not part of any alert, by type.
     pub left_out: BTreeMap<String, usize>,
 }
 
@@ -82,7 +88,7 @@ pub struct Drafts {
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ReleaseBody {
-    /// Members or groups for which the alerts are sealed. Required for AMBER and RED.
+    /// Members or groups for which the alert is sealed. Required for AMBER and RED, unless the draft has an audience.
     pub audience: Option<Vec<String>>,
     /// TLP label for objects that have none.
     pub unlabelled_tlp: Option<Tlp>,

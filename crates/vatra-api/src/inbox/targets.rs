@@ -35,7 +35,7 @@ impl Targets {
         external_ids: BTreeSet<&str>,
     ) -> Result<Targets, Problem> {
         let mut earlier = blocking(storage.clone(), InboxStorage::list).await?;
-        earlier.retain(|other| other.by == submission.by);
+        earlier.retain(|other| other.by == submission.by && other.from_source == submission.from_source);
         let member = service.identity().member;
         let alerts = own_alerts(service, member, external_ids).await?;
         Ok(Targets { alerts, member, reviewer: reviewer.clone(), submission: submission.clone(), earlier })
@@ -147,7 +147,7 @@ fn is_updatable(alert: &AlertView) -> bool {
 }
 
 /// Returns the alerts of `member` that have one of the given external ids, regardless of TLP label.
-async fn own_alerts(
+pub(crate) async fn own_alerts(
     service: &impl Service,
     member: MemberCode,
     ids: BTreeSet<&str>,

@@ -53,7 +53,8 @@ pub(crate) async fn board<S: Service>(
 pub(crate) async fn duty<S: Service>(call: Call<S>, ReadDuty { since }: ReadDuty) -> Handled<DutyReport> {
     // The report reads as many alerts as a search, so it takes a search slot.
     let _slot = call.api.shared.pools.searches.acquire(&call.caller, 1)?;
-    let report = call.service().duty(&call.caller, since).await?;
+    let mut report = call.service().duty(&call.caller, since).await?;
+    report.attention.inbox = crate::inbox::waiting(&call.api.shared.inbox, &call.caller).await;
     let alerts = [&report.new, &report.not_reached, &report.unanswered, &report.changed_since_answer];
     let contacts = report.on_call.iter().filter_map(|on_call| on_call.contact);
     let records = alerts.into_iter().flatten().map(|alert| alert.id).chain(contacts);

@@ -23,7 +23,8 @@ const OCTET_STREAM: &str = "application/octet-stream";
 
 pub(crate) async fn attention<S: Service>(call: Call<S>, _: ReadAttention) -> Handled<Attention> {
     let _slot = call.api.shared.pools.searches.acquire(&call.caller, 1)?;
-    let attention = call.service().attention(call.caller.clearance()).await?;
+    let mut attention = call.service().attention(call.caller.clearance()).await?;
+    attention.inbox = crate::inbox::waiting(&call.api.shared.inbox, &call.caller).await;
     let alerts = std::collections::BTreeMap::from_iter(attention.items.iter().map(|item| (item.alert, item.tlp)));
     audit_reads(call.service(), &call.caller, "readAttention", alerts);
     Ok(Reply::json(&attention))

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use clap::{Args, Subcommand};
 use vatra_api_types::limits::DUTY_ALERTS_MAX;
 use vatra_api_types::routes::{ClearAttention, ReadAttention, ReadDuty};
-use vatra_api_types::{Attention, AttentionItem, ClearBody, DutyAlert, DutyReport, OnCall};
+use vatra_api_types::{Attention, AttentionItem, ClearBody, DutyAlert, DutyReport, OnCall, WaitingDrafts};
 use vatra_formats::export::tlp_label;
 use vatra_model::{Class, RecordPrefix, WallMs};
 
@@ -106,6 +106,7 @@ pub(crate) fn run(args: &DutyArgs, target: &Target, out: &mut Printer) -> anyhow
 fn clear(id: RecordPrefix, keys: &[String], target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let api = target.connect()?;
     let (id, mut attention) = (api.alert_id(id)?, api.call(ReadAttention {})?);
+    attention.inbox.clear();
     attention.items.retain(|item| item.alert == id && (keys.is_empty() || keys.contains(&item.key)));
     anyhow::ensure!(!attention.items.is_empty(), "alert {id} has no such open item; run `vatra duty` to list them");
     let keys = attention.items.iter().map(|item| item.key.clone()).collect();
@@ -119,8 +120,13 @@ fn clear(id: RecordPrefix, keys: &[String], target: &Target, out: &mut Printer) 
     Ok(Exit::Success)
 }
 
-fn attention_heading(Attention { items, truncated }: &Attention) -> String {
-    match items.len() {
+fn inbox_line(WaitingDrafts { by, drafts, since }: &WaitingDrafts) -> String {
+    let (noun, since) = (if *drafts == 1 { "draft" } else { "drafts" }, format_time(*since));
+    format!("Inbox: {drafts} {noun} from {} to review since {since}", print::sanitize(by))
+}
+
+fn attention_heading(Attention { items, truncated, inbox }: &Attention) -> String {
+    match items.len() + inbox.len() {
         0 if !truncated => "Needs attention: none".to_owned(),
         count => format!("Needs attention: {count}{}", if *truncated { " or more" } else { "" }),
     }
@@ -150,6 +156,9 @@ fn show(duty: &DutyReport, out: &mut Printer) -> anyhow::Result<()> {
     duty.attention.items.iter().take(HANDOVER_LINES_MAX).try_for_each(|item| show_item(item, out))?;
     if let more @ 1.. = duty.attention.items.len().saturating_sub(HANDOVER_LINES_MAX) {
         out.line(&format!("and {more} more; use --json to list all"))?;
+    }
+    for waiting in &duty.attention.inbox {
+        out.line(&format!("{}; run `vatra inbox list`", inbox_line(waiting)))?;
     }
     for Section { heading, alerts, count, shows_missing } in sections(duty) {
         let Some(count) = count else { continue };
@@ -236,6 +245,7 @@ fn handover(duty: &DutyReport) -> String {
         );
     }
     page.extend(omitted(duty.attention.items.len()));
+    page.extend(duty.attention.inbox.iter().map(|waiting| format!("- {}\n", escape_markdown(&inbox_line(waiting)))));
     for Section { heading, alerts, count, .. } in sections(duty) {
         let _ = write!(page, "\n## {heading}: {}\n\n", count.as_deref().unwrap_or("none"));
         for alert @ DutyAlert { code, owner, tlp, title, missing, claim, .. } in alerts.iter().take(HANDOVER_LINES_MAX)

@@ -1,4 +1,4 @@
-//! `vatra inbox`: review of submissions received over TAXII.
+//! `vatra inbox`: review of the drafts from TAXII clients and sources.
 
 use std::io;
 
@@ -21,20 +21,20 @@ pub(crate) enum InboxCommand {
     List,
     /// Show the alerts that releasing a submission would publish, and the existing alerts that it would change.
     Show(IdArgs),
-    /// Publish a submission's drafts as this member's alerts.
+    /// Publish the drafts of one or more submissions as this member's alerts.
     Release {
         #[command(flatten)]
-        which: IdArgs,
+        which: Selection,
         #[command(flatten)]
         to: To,
         /// TLP label for drafts that have none.
         #[arg(long, value_parser = enum_parser(Tlp::ALL, Tlp::as_str))]
         unlabelled_tlp: Option<Tlp>,
     },
-    /// Reject a submission.
+    /// Reject one or more submissions.
     Reject {
         #[command(flatten)]
-        which: IdArgs,
+        which: Selection,
         /// Reason, which is returned to the submitting tool.
         #[arg(long)]
         reason: String,
@@ -47,35 +47,49 @@ pub(crate) struct IdArgs {
     id: String,
 }
 
+#[derive(Debug, Args)]
+pub(crate) struct Selection {
+    /// Submission IDs, or unique prefixes of them. They are decided in order, up to the first failure.
+    #[arg(value_name = "ID", required = true)]
+    ids: Vec<String>,
+}
+
 pub(crate) fn run(command: InboxCommand, api: &Api, out: &mut Printer) -> anyhow::Result<Exit> {
     let items = api.call(ListSubmissions {})?.items;
     match command {
         InboxCommand::List if out.is_json() => out.json(&items)?,
         InboxCommand::List if items.is_empty() => out.line("the inbox is empty")?,
         InboxCommand::List => {
-            out.table(&["id", "at", "by", "state", "tlp", "drafts", "title"], items.iter().map(row).collect())?;
+            out.table(&["id", "at", "by", "state", "tlp", "title"], items.iter().map(row).collect())?;
         }
-        InboxCommand::Show(which) => show(&api.call(ReadSubmission { submission: which.find(&items)? })?, out)?,
+        InboxCommand::Show(which) => show(&api.call(ReadSubmission { submission: find(&which.id, &items)? })?, out)?,
         InboxCommand::Release { which, to, unlabelled_tlp } => {
             let body = ReleaseBody { audience: to.audience, unlabelled_tlp };
-            print_decision(&api.call(ReleaseSubmission { submission: which.find(&items)?, body })?, out)?;
+            for submission in which.find(&items)? {
+                print_decision(&api.call(ReleaseSubmission { submission, body: body.clone() })?, out)?;
+            }
         }
         InboxCommand::Reject { which, reason } => {
             let body = RejectBody { reason };
-            print_decision(&api.call(RejectSubmission { submission: which.find(&items)?, body })?, out)?;
+            for submission in which.find(&items)? {
+                print_decision(&api.call(RejectSubmission { submission, body: body.clone() })?, out)?;
+            }
         }
     }
     Ok(Exit::Success)
 }
 
-impl IdArgs {
-    /// Returns the full ID of the only submission that matches.
-    fn find(&self, items: &[Submission]) -> anyhow::Result<SubmissionId> {
-        let id = &self.id;
-        match &Vec::from_iter(items.iter().filter(|item| item.id.starts_with(id)))[..] {
-            [item] => Ok(SubmissionId(item.id.clone())),
-            found => bail!("{} submissions match ID {id:?}, expected exactly one; see `vatra inbox list`", found.len()),
-        }
+impl Selection {
+    fn find(&self, items: &[Submission]) -> anyhow::Result<Vec<SubmissionId>> {
+        self.ids.iter().map(|id| find(id, items)).collect()
+    }
+}
+
+/// Returns the full ID of the only submission that matches.
+fn find(id: &str, items: &[Submission]) -> anyhow::Result<SubmissionId> {
+    match &Vec::from_iter(items.iter().filter(|item| item.id.starts_with(id)))[..] {
+        [item] => Ok(SubmissionId(item.id.clone())),
+        found => bail!("{} submissions match ID {id:?}, expected exactly one; see `vatra inbox list`", found.len()),
     }
 }
 
@@ -86,7 +100,6 @@ fn row(item: &Submission) -> Vec<String> {
         format!("{:.16}", item.by),
         print::flat(&item.state),
         item.tlp.to_string(),
-        item.drafts.to_string(),
         format!("{:.80}", item.title),
     ]
 }
