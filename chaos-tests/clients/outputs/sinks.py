@@ -5,10 +5,12 @@ import base64
 import contextlib
 import email
 import email.policy
+import hashlib
 import http.server
 import json
 import os
 import pathlib
+import select
 import socket
 import ssl
 import subprocess
@@ -25,7 +27,8 @@ from standardwebhooks import Webhook
 subprocess.run(
     "openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=authority -keyout ca.key -out ca.pem && "
     "openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=localhost -keyout key.pem -out cert.pem -CA ca.pem -CAkey ca.key "
-    "-addext subjectAltName=DNS:localhost -addext basicConstraints=CA:FALSE && cat cert.pem key.pem >both.pem",
+    "-addext subjectAltName=DNS:localhost -addext basicConstraints=CA:FALSE && cat cert.pem key.pem >both.pem && "
+    "openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=self -addext subjectAltName=DNS:localhost -keyout self.key -out self.pem",
     shell=True, check=True, capture_output=True,
 )
 TLS = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
@@ -97,6 +100,73 @@ def webhooks():
     assert [(event["subject"], event["dataclassification"], event.data.get("title")) for event in events] == expected
     events = javascript("cloudevents", requests)
     assert [(event["subject"], event["dataclassification"], event["data"].get("title")) for event in events] == expected
+
+
+def ordinary_webhooks():
+    """Unsigned webhooks with headers, presets, a proxy and a self-signed certificate."""
+    got, tunnels = {}, []
+
+    class Receiver(http.server.BaseHTTPRequestHandler):
+        def do_POST(self):
+            body = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+            got.setdefault(self.path, []).append((self.headers, body))
+            self.send_response(204)
+            self.end_headers()
+
+        def do_CONNECT(self):
+            tunnels.append((self.path, self.headers["Proxy-Authorization"]))
+            with socket.create_connection(("127.0.0.1", server.server_port)) as upstream, contextlib.suppress(OSError):
+                self.send_response(200)
+                self.end_headers()
+                other = {upstream: self.connection, self.connection: upstream}
+                while data := (ready := select.select(list(other), [], [])[0][0]).recv(65536):
+                    other[ready].sendall(data)
+
+    server, proxy = (http.server.ThreadingHTTPServer(("127.0.0.1", 0), Receiver) for _ in range(2))
+    context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+    context.load_cert_chain("self.pem", "self.key")
+    server.socket = context.wrap_socket(server.socket, server_side=True)
+    for each in (server, proxy):
+        threading.Thread(target=each.serve_forever, daemon=True).start()
+    pin = hashlib.sha256(ssl.PEM_cert_to_DER_cert(pathlib.Path("self.pem").read_text())).hexdigest()
+    pathlib.Path("headers").write_text("Authorization: Splunk MARKER\n")
+    private, through = "--allow-private", ("--proxy", f"http://desk:MARKER@127.0.0.1:{proxy.server_port}")
+    for name, host, *options in (
+        ("splunk", "localhost", private, "--receiver-ca", "self.pem", "--preset", "splunk-hec", "--header-file", "headers"),
+        ("chat", "chat.invalid", private, "--pin", pin, "--preset", "mattermost", *through),
+        ("misnamed", "127.0.0.1", private, "--receiver-ca", "self.pem"),
+        ("mispinned", "localhost", private, "--pin", "00" * 32),
+        ("inside", "localhost", "--pin", pin, *through),
+    ):
+        vatra("sink", "add", "webhook", name, "--url", f"https://{host}:{server.server_port}/{name}", *options)
+    publish("Imported", **{"class": "bulk"})
+    alert = publish("@channel see https://bad.example")
+    until("delivery", lambda: all(alert in str(got.get(path)) for path in ("/splunk", "/chat")))
+    for name, reason in (("misnamed", "not valid for name"), ("mispinned", "match the pin"), ("inside", "private address")):
+        wait_for_failure(name, reason)
+    headers, body = got["/splunk"][-1]
+    assert (headers["Authorization"], headers["webhook-signature"], body["event"]["subject"]) == ("Splunk MARKER", None, alert)
+    assert "＠channel see hxxps://bad[.]example" in got["/chat"][0][1]["text"] and len(got) == 2, got
+    assert set(tunnels) == {(f"chat.invalid:{server.server_port}", "Basic " + base64.b64encode(b"desk:MARKER").decode())}
+    assert "MARKER" not in vatra("sink", "list", "--json") + vatra("audit", "export")
+
+
+def plain_syslog():
+    port, here, log = free_port(), os.getcwd(), pathlib.Path("plain")
+    log.touch()
+    pathlib.Path("plain.conf").write_text(f"""
+        module(load="imtcp")
+        input(type="imtcp" address="127.0.0.1" port="{port}")
+        template(name="message" type="string" string="%msg%\\n")
+        local0.* action(type="omfile" file="{here}/plain" template="message")""")
+    with running("/usr/sbin/rsyslogd", "-n", "-iNONE", "-f", f"{here}/plain.conf"):
+        vatra("sink", "add", "syslog", "plain", "--url", f"tcp://127.0.0.1:{port}")
+        indicators = [{"iid": str(number), "type": "domain", "value": f"h{number}.example"} for number in range(300)]
+        publish("Large", body="Two\nlines", indicators=indicators)
+        until("a syslog line", lambda: "\n" in log.read_text())
+    data = json.loads(log.read_text().splitlines()[0])["data"]
+    assert (data["body"], data["sectors"], data["omitted"]) == ("Two\nlines", ["energy"], ["indicators"]), data
+    assert send("GET", data["indicators_url"]).json()["total"] == 300
 
 
 def syslog():
@@ -184,7 +254,10 @@ def mail():
     people = ("--from", "vatra@cert.example", "--to", "left@cert.example", "--to", "duty@cert.example")
     add("email", "duty", f"starttls://localhost:{relay.port}", *people)
     publish("Imported", severity="extreme", **{"class": "bulk"})
-    slow, severe = publish("Slow mail"), publish("Мережа лежить", severity="severe", instruction="Call us.")
+    slow, severe = publish("Slow mail"), publish(
+        "Мережа лежить", severity="severe", instruction="Call us.", body="Див. https://bad.example/x", lang="uk",
+        translations={"lt": {"title": "Tinklas neveikia"}},
+    )
     until("the first email", lambda: messages)
     call("PATCH", f"/alerts/{severe}", {"body": "Fixed a typo."})
     call("PATCH", f"/alerts/{slow}", {"severity": "extreme"})
@@ -193,12 +266,19 @@ def mail():
     until("cancellation", lambda: len(messages) > 2)
     subjects = [(message["Subject"].split(" UA ")[0], message["Subject"].split(": ")[1]) for message in messages]
     assert subjects == [("TLP:GREEN SEVERE", "Мережа лежить"), ("TLP:GREEN NOW EXTREME", "Slow mail"), ("TLP:GREEN CANCELLED", "Мережа лежить")], subjects
-    assert "Recommended action: Call us." in messages[0].get_content()
+    text = messages[0].get_content()
+    assert all(part in text for part in ("Recommended action: Call us.", "hxxps://bad[.]example/x", "(lt): Tinklas neveikia")), text
+    assert "Tinklas" not in messages[2].get_content(), "the edit has outdated the translation"
     # LT has never connected, so the desk is told to call it.
     until("the attention item", lambda: any("LT does not know that the alert is cancelled" in it.get_content() for it in attention))
     hidden = call("GET", f"/alerts/{publish('MARKER', severity='severe', tlp='green', audience=['LT'])}")["code"]
     until("the sealed item", lambda: any(hidden in it.get_content() for it in attention))
     assert not any("MARKER" in str(it["Subject"]) + it.get_content() for it in attention)
+
+    publish("Block evil.example", severity="severe")
+    until("the defanged item", lambda: any("evil[.]example" in it.get_content() for it in attention))
+    for it in messages + attention:
+        assert it["MIME-Version"] == "1.0" and not it.defects and "evil.example" not in str(it["Subject"]) + it.get_content()
 
     # The title of a sealed alert is never in the subject, even if the sink receives the whole alert.
     vatra("sink", "remove", "duty")
@@ -209,7 +289,7 @@ def mail():
     assert messages[-1]["Subject"] == subject and messages[-1].get_content().startswith(f"{subject}: MARKER")
 
 
-for test in (webhooks, syslog, lambda: asyncio.run(jetstream()), mail):
+for test in (webhooks, ordinary_webhooks, plain_syslog, syslog, lambda: asyncio.run(jetstream()), mail):
     test()
     for sink in call("GET", "/subscriptions")["items"]:
         vatra("sink", "remove", sink["name"])

@@ -8,7 +8,8 @@ use lettre::message::Mailbox;
 use url::{Host, Url};
 use vatra_model::draft::DraftError;
 
-use crate::config::{SinkConfig, SinkKind, checked_url, host};
+use crate::config::{SinkConfig, SinkKind, checked_url, host, own_proxy};
+use crate::proxy::Proxy;
 
 /// One permitted destination.
 ///
@@ -104,12 +105,12 @@ fn effective_port(url: &Url) -> u16 {
     })
 }
 
-/// Checks that `allowed` permits the sink's receiver and, for e-mail, every recipient.
+/// Checks that `allowed` permits the sink's receiver, the proxy that the sink names and, for e-mail, every recipient.
 ///
 /// Host names are compared as text. No name is resolved.
 ///
 /// # Errors
-/// Fails with the field `url` or `to` if a destination is not permitted.
+/// Fails with the field `url`, `proxy` or `to` if a destination is not permitted.
 pub fn check_destinations(config: &SinkConfig, allowed: &[Destination]) -> Result<(), DraftError> {
     let forbidden = |field, destination: &str| {
         let problem = format!("names {destination}, which is not in sinks.allow");
@@ -117,7 +118,7 @@ pub fn check_destinations(config: &SinkConfig, allowed: &[Destination]) -> Resul
     };
     let mut url = checked_url(config)?;
     let default_port = match config.kind {
-        SinkKind::Syslog => Some(crate::syslog::PORT),
+        SinkKind::Syslog => Some(crate::syslog::default_port(&url)),
         SinkKind::Nats => Some(4222),
         SinkKind::Webhook | SinkKind::Email => None,
     };
@@ -125,6 +126,11 @@ pub fn check_destinations(config: &SinkConfig, allowed: &[Destination]) -> Resul
     let _ = url.set_port(url.port().or(default_port));
     if !allowed.iter().any(|destination| destination.permits_host(&url)) {
         return Err(forbidden("url", &config.receiver()));
+    }
+    if let Some(Proxy { server, .. }) = own_proxy(config).map(Proxy::parse).transpose()?
+        && !allowed.iter().any(|destination| destination.permits_host(&server.url))
+    {
+        return Err(forbidden("proxy", server.url.as_str()));
     }
     let is_permitted = |to: &&String| {
         to.parse().is_ok_and(|mailbox| allowed.iter().any(|destination| destination.permits_recipient(&mailbox)))
@@ -161,6 +167,7 @@ mod tests {
             ("syslog", "tls://10.20.1.2", true),
             ("syslog", "tls://10.21.1.2", false),
             ("syslog", "tls://[2001:db8::7]", true),
+            ("syslog", "tcp://[2001:db8::7]", false),
             ("nats", "tls://[2001:db8::7]", false),
             ("nats", "nats://Bus.Example", true),
         ];
@@ -168,6 +175,17 @@ mod tests {
             assert_eq!(check(allowed, kind, url, &[]).is_none(), is_allowed, "{url}");
         }
         assert_eq!(check("", "webhook", "https://soar.example/", &[]).as_deref(), Some("url"));
+    }
+
+    #[test]
+    fn proxy_of_a_sink_must_be_permitted() {
+        let proxy = "http://user:secret@proxy.example:3128";
+        let config = json!({"kind": "webhook", "url": "https://soar.example", "tlp": "green", "proxy": proxy});
+        let config: SinkConfig = serde_json::from_value(config).unwrap();
+        let allowed = ["soar.example", "proxy.example:3128"].map(|text| text.parse::<Destination>().unwrap());
+        assert!(check_destinations(&config, &allowed).is_ok() && check_destinations(&config, &allowed[1..]).is_err());
+        let error = check_destinations(&config, &allowed[..1]).unwrap_err();
+        assert!(error.field == "proxy" && !error.problem.contains("secret"), "{error:?}");
     }
 
     #[test]

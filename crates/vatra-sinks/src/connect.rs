@@ -1,13 +1,11 @@
 //! TCP and TLS connections to receivers, with an address check that prevents server-side request forgery (SSRF).
 
-use std::error::Error;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
-use rustls::{ClientConfig, RootCertStore};
+use rustls::ClientConfig;
+use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, lookup_host};
 use tokio_rustls::TlsConnector;
@@ -15,6 +13,7 @@ use url::Url;
 use vatra_model::draft::DraftError;
 
 use crate::config::{SinkConfig, host, is_encrypted};
+use crate::tls::client_config;
 
 pub(crate) trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 
@@ -28,64 +27,49 @@ pub(crate) struct Endpoint {
 impl Endpoint {
     pub(crate) fn new(config: &SinkConfig) -> Result<Endpoint, DraftError> {
         let url = crate::config::checked_url(config)?;
-        let tls = is_encrypted(&url).then(|| tls(config)).transpose()?.map(Arc::new);
+        let tls = is_encrypted(&url)
+            .then(|| client_config(config.ca.as_deref(), config.pin.as_deref(), config.certificate.as_deref()))
+            .transpose()?;
         Ok(Endpoint { url, tls })
     }
 
     /// Resolves the host name, checks the addresses and connects to one of exactly those addresses, which defeats DNS
     /// rebinding.
     pub(crate) async fn connect(&self, default_port: u16, allow_private: bool) -> io::Result<Box<dyn Stream>> {
-        let host = host(&self.url);
-        let addresses: Vec<SocketAddr> =
-            lookup_host((host, self.url.port_or_known_default().unwrap_or(default_port))).await?.collect();
-        if let Some(private) = addresses.iter().find(|address| !allow_private && !is_public(address.ip())) {
-            return Err(io::Error::other(format!(
-                "{} is a private address, which this sink does not allow",
-                private.ip()
-            )));
+        let addresses = self.resolve(default_port).await?;
+        if !allow_private {
+            check_public(&addresses)?;
         }
         let stream = TcpStream::connect(&addresses[..]).await?;
         stream.set_nodelay(true)?;
-        let Some(tls) = &self.tls else { return Ok(Box::new(stream)) };
-        let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
+        self.secure(Box::new(stream)).await
+    }
+
+    pub(crate) async fn resolve(&self, default_port: u16) -> io::Result<Vec<SocketAddr>> {
+        Ok(lookup_host((host(&self.url), self.url.port_or_known_default().unwrap_or(default_port))).await?.collect())
+    }
+
+    /// Performs the TLS handshake on `stream`, if the endpoint uses TLS.
+    pub(crate) async fn secure(&self, stream: Box<dyn Stream>) -> io::Result<Box<dyn Stream>> {
+        let Some(tls) = &self.tls else { return Ok(stream) };
+        let name = ServerName::try_from(host(&self.url).to_owned()).map_err(io::Error::other)?;
         Ok(Box::new(TlsConnector::from(tls.clone()).connect(name, stream).await?))
     }
 }
 
-fn tls(config: &SinkConfig) -> Result<ClientConfig, DraftError> {
-    let certificates = |pem: &str| CertificateDer::pem_slice_iter(pem.as_bytes()).flatten().collect::<Vec<_>>();
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(
-        config.ca.as_deref().map_or_else(|| rustls_native_certs::load_native_certs().certs, certificates),
-    );
-    if roots.is_empty() {
-        return Err(DraftError::new(
-            "ca",
-            "contains no usable certificate",
-            "provide the receiver's CA certificate in PEM format",
-        ));
+/// Fails if any of `addresses` is not public.
+pub(crate) fn check_public(addresses: &[SocketAddr]) -> io::Result<()> {
+    match addresses.iter().map(SocketAddr::ip).find(|address| !is_public(*address)) {
+        Some(private) => {
+            Err(io::Error::other(format!("{private} is a private address, which this sink does not allow")))
+        }
+        None => Ok(()),
     }
-    let build = || -> Result<ClientConfig, Box<dyn Error>> {
-        let builder = ClientConfig::builder_with_provider(rustls::crypto::ring::default_provider().into());
-        let builder = builder.with_safe_default_protocol_versions()?.with_root_certificates(roots);
-        Ok(match &config.certificate {
-            Some(pem) => {
-                builder.with_client_auth_cert(certificates(pem), PrivateKeyDer::from_pem_slice(pem.as_bytes())?)?
-            }
-            None => builder.with_no_client_auth(),
-        })
-    };
-    build().map_err(|error| {
-        DraftError::new(
-            "certificate",
-            format!("is invalid: {error}"),
-            "provide a certificate and its private key in PEM format",
-        )
-    })
 }
 
 /// Returns whether `address` is a public internet address (see RFC 6890).
-pub(crate) fn is_public(address: IpAddr) -> bool {
+#[must_use]
+pub fn is_public(address: IpAddr) -> bool {
     match address.to_canonical() {
         IpAddr::V4(address) => {
             let is_special = matches!(

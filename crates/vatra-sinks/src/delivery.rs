@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
-use vatra_api_types::AttentionItem;
 pub use vatra_api_types::Failure;
+use vatra_api_types::{AttentionItem, SinkPreset};
 use vatra_model::draft::DraftError;
 use vatra_model::pacing::Backoff;
 use vatra_model::schema::enums::Tlp;
@@ -22,7 +22,7 @@ use vatra_stream::{EncodedEvent, EventType, Item, StreamError, Subscription};
 use crate::config::{SinkConfig, SinkKind};
 use crate::connect::Endpoint;
 use crate::email::{Email, compose_attention};
-use crate::message::{Message, SendError};
+use crate::message::{Message, SendError, SizeLimits};
 use crate::nats::Nats;
 use crate::syslog;
 use crate::webhook::Webhook;
@@ -97,7 +97,7 @@ impl From<StreamError> for SinkStopReason {
 }
 
 enum Transport {
-    Webhook(Webhook),
+    Webhook(Box<Webhook>),
     Syslog(Endpoint),
     Nats(Box<Nats>),
     Email(Box<Email>),
@@ -107,6 +107,8 @@ enum Transport {
 pub struct Sink {
     transport: Transport,
     whole: bool,
+    /// Whether people read the messages, so that minor edits and imports are left out.
+    is_for_people: bool,
     node: String,
     on_sent: Box<dyn Fn(RecordId, Tlp) + Send + Sync>,
     is_permitted: Box<dyn Fn() -> bool + Send + Sync>,
@@ -120,7 +122,7 @@ impl Sink {
     pub fn new(config: &SinkConfig, node: &str) -> Result<Sink, DraftError> {
         let endpoint = Endpoint::new(config)?;
         let transport = match config.kind {
-            SinkKind::Webhook => Transport::Webhook(Webhook::new(config, endpoint)?),
+            SinkKind::Webhook => Transport::Webhook(Box::new(Webhook::new(config, endpoint, node)?)),
             SinkKind::Syslog => Transport::Syslog(endpoint),
             SinkKind::Nats => Transport::Nats(Box::new(Nats::new(config, endpoint)?)),
             SinkKind::Email => Transport::Email(Box::new(Email::new(config, &endpoint.url)?)),
@@ -128,6 +130,7 @@ impl Sink {
         Ok(Sink {
             transport,
             whole: config.whole,
+            is_for_people: config.kind == SinkKind::Email || config.preset == Some(SinkPreset::Slack),
             node: node.to_owned(),
             on_sent: Box::new(|_, _| ()),
             is_permitted: Box::new(|| true),
@@ -185,13 +188,11 @@ impl Sink {
             }
             let events =
                 items.iter().filter_map(|item| if let Item::Event(event) = item { self.message(event) } else { None });
-            // Imports send no mail. A feed can have thousands of items.
-            let is_for_people = |message: &Message| {
+            // Imports notify nobody. A feed can have thousands of items.
+            let is_news = |message: &Message| {
                 message.is_notable && message.encoded.summary().is_none_or(|it| it.class != Some(Class::Bulk))
             };
-            let batch = Vec::from_iter(
-                events.filter(|message| !matches!(self.transport, Transport::Email(_)) || is_for_people(message)),
-            );
+            let batch = Vec::from_iter(events.filter(|message| !self.is_for_people || is_news(message)));
             self.send(batch, &subscription, progress).await?;
             progress.send_modify(|progress| progress.position = subscription.position());
         }
@@ -260,13 +261,13 @@ impl Sink {
     fn message(&self, event: &Arc<EncodedEvent>) -> Option<Message> {
         // These limits leave room for the envelope within the size that Standard Webhooks recommends and the defaults
         // of rsyslog and NATS.
-        let bytes_max = match self.transport {
-            _ if self.whole => usize::MAX,
-            Transport::Webhook(_) => 19_000,
-            Transport::Syslog(_) => 7_000,
-            Transport::Nats(_) | Transport::Email(_) => 1_000_000,
+        let (with_indicators, total) = match self.transport {
+            // The text of an alert matters more than the recommended size.
+            Transport::Webhook(_) => (19_000, 250_000),
+            Transport::Syslog(_) => (7_000, 7_000),
+            Transport::Nats(_) | Transport::Email(_) => (1_000_000, 1_000_000),
         };
-        Message::from_event(event, self.whole, bytes_max)
+        Message::from_event(event, self.whole, SizeLimits { with_indicators, total })
     }
 
     /// Sends a batch, retrying until the receiver accepts it or the record becomes a dead letter. Only syslog batches

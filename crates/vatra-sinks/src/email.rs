@@ -3,8 +3,7 @@
 use std::collections::BTreeSet;
 
 use lettre::address::Envelope;
-use lettre::message::Mailbox;
-use lettre::message::header::ContentType;
+use lettre::message::{Mailbox, SinglePart};
 use lettre::transport::smtp::client::{Certificate, CertificateStore, Identity, Tls, TlsParameters};
 use lettre::{AsyncSmtpTransport, AsyncTransport, Tokio1Executor};
 use url::Url;
@@ -13,6 +12,7 @@ use vatra_model::draft::DraftError;
 use vatra_model::schema::enums::Tlp;
 
 use crate::config::{SinkConfig, host};
+use crate::defang::defang;
 use crate::message::{Message, SendError};
 
 /// Maximum number of attention items that one message describes.
@@ -63,7 +63,7 @@ impl Email {
         self.send_text(message.attribute("id"), message.attribute("subject"), compose(message)).await
     }
 
-    /// Sends a subject and body under the id `name`, in the thread of the record `thread`.
+    /// Sends a subject and body, both defanged, under the id `name`, in the thread of the record `thread`.
     pub(crate) async fn send_text(
         &mut self,
         name: &str,
@@ -73,7 +73,7 @@ impl Email {
         let id = |name: &str| format!("<{name}@{}>", self.from.email.domain());
         let mail = self.to.iter().fold(lettre::Message::builder(), |mail, to| mail.to(to.clone()));
         let mail = mail.from(self.from.clone()).message_id(Some(id(name))).references(id(thread));
-        let mail = mail.subject(subject).header(ContentType::TEXT_PLAIN).body(text)?.formatted();
+        let mail = mail.subject(defang(&subject)).singlepart(SinglePart::plain(defang(&text)))?.formatted();
         if self.sent.0 != name {
             self.sent = (name.to_owned(), BTreeSet::new());
         }
@@ -150,26 +150,29 @@ pub(crate) fn compose_attention(items: &[AttentionItem], whole: bool) -> (String
 ///
 /// Subjects appear in relay logs and on lock screens, so the title of a sealed record is only in the body.
 fn compose(message: &Message) -> (String, String) {
-    let label = message.attribute("dataclassification");
+    let (summary, data) = (message.headline(), &message.event["data"]);
     let field = |name| message.field(name).unwrap_or_default();
-    let state = match (message.kind().rsplit('.').next().unwrap_or_default(), message.field("status")) {
-        (_, Some(status)) if status != "active" => status.to_owned(),
-        ("created", _) => field("severity").to_owned(),
-        ("updated" | "responded", _) => format!("now {}", field("severity")),
-        ("left", _) => "no longer matches filter".to_owned(),
-        (other, _) => other.to_owned(),
-    };
-    let state = if message.is_exercise() { format!("exercise {state}") } else { state };
     let title = message.field("title").or(message.field("name")).unwrap_or("see the node for details");
-    let summary = format!("{label} {} {} {}", state.to_uppercase(), field("owner"), field("code")).trim().to_owned();
     let mut text = vec![format!("{summary}: {title}")];
-    let is_open = matches!(field("tlp"), "clear" | "green") && message.event["data"].get("audience").is_none();
-    let subject = if is_open { text[0].clone() } else { summary };
+    // An outdated translation may contradict the alert.
+    let translations = data["translations"].as_object().into_iter().flatten();
+    let translations = Vec::from_iter(translations.filter(|(_, translation)| translation["outdated"] != true));
+    let english = translations.iter().find(|(lang, _)| lang.split('-').next() == Some("en"));
+    let is_open = matches!(field("tlp"), "clear" | "green") && data.get("audience").is_none();
+    let subject = match english.and_then(|(_, translation)| translation["title"].as_str()) {
+        _ if !is_open => summary,
+        Some(english) => format!("{} / {english}", text[0]),
+        None => text[0].clone(),
+    };
     if message.field("end_reason") == Some("member_removed") {
         text.push(format!("This record ended because {} was removed from the federation.", field("owner")));
     }
     text.extend(message.field("body").map(str::to_owned));
     text.extend(message.field("instruction").map(|instruction| format!("Recommended action: {instruction}")));
+    for (lang, translation) in translations {
+        text.push(format!("Translation ({lang}): {}", translation["title"].as_str().unwrap_or_default()));
+        text.extend(translation["body"].as_str().map(str::to_owned));
+    }
     text.push(format!(
         "Updated at {}. For full details, run: vatra alert show {}\n",
         message.attribute("time"),

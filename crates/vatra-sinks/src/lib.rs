@@ -41,13 +41,18 @@
 mod allowlist;
 mod config;
 mod connect;
+mod defang;
 mod delivery;
 mod email;
 mod message;
 mod nats;
+mod proxy;
 mod syslog;
+mod template;
+mod tls;
 mod webhook;
 
 pub use allowlist::{Destination, ParseDestinationError, check_destinations};
 pub use config::{SinkConfig, SinkKind};
+pub use connect::is_public;
 pub use delivery::{DEAD_LETTERS_MAX, Failure, Progress, Report, Sink, SinkStopReason};

@@ -3,13 +3,27 @@
 use std::ops::Deref;
 use std::sync::Arc;
 
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 use vatra_model::RecordId;
 use vatra_stream::EncodedEvent;
 
 /// Fields that remain when a record is not sent in full. They are enough to fetch the record and to assess its urgency.
 const THIN_FIELDS: [&str; 11] =
     ["record", "exercise", "id", "code", "serial", "owner", "tlp", "severity", "status", "end_reason", "modified_at"];
+
+/// Fields that a large record always keeps, in addition to [`THIN_FIELDS`].
+const KEPT_FIELDS: [&str; 5] = ["title", "indicators_total", "indicators_url", "omitted", "thin"];
+/// Size in bytes below which a text is left out instead of being truncated further.
+const TEXT_BYTES_MIN: usize = 200;
+
+/// The sizes of a record, in bytes of JSON, above which a sink does not send all of it.
+#[derive(Clone, Copy)]
+pub(crate) struct SizeLimits {
+    /// Above this, the indicators are replaced by a link.
+    pub(crate) with_indicators: usize,
+    /// Above this, the largest other fields are truncated or left out too.
+    pub(crate) total: usize,
+}
 
 pub(crate) struct Message {
     pub(crate) record: RecordId,
@@ -22,15 +36,26 @@ pub(crate) struct Message {
 impl Message {
     /// Builds a message from an event, or returns `None` if the event does not describe a record.
     ///
-    /// The record is reduced to its identifying fields if it is larger than `bytes_max`, or if it is sealed and `whole`
-    /// is not set.
-    pub(crate) fn from_event(encoded: &Arc<EncodedEvent>, whole: bool, bytes_max: usize) -> Option<Message> {
+    /// Unless `whole` is set, a sealed record is reduced to its identifying fields, and a large one to `limits`.
+    pub(crate) fn from_event(encoded: &Arc<EncodedEvent>, whole: bool, limits: SizeLimits) -> Option<Message> {
         let mut event: Value = serde_json::from_slice(&encoded.line()).ok()?;
+        let record: RecordId = event["subject"].as_str()?.parse().ok()?;
         let data = event["data"].as_object_mut()?;
-        let is_redacted = data.contains_key("audience") && !whole;
-        if is_redacted || encoded.view().len() > bytes_max {
-            data.retain(|field, _| THIN_FIELDS.contains(&&**field) || (!is_redacted && field == "title"));
+        if data.contains_key("audience") && !whole {
+            data.retain(|field, _| THIN_FIELDS.contains(&&**field));
             data.insert("thin".to_owned(), json!(true));
+        } else {
+            let is_large = !whole && encoded.view().len() > limits.with_indicators;
+            if is_large && data.remove("indicators").is_some() {
+                mark_omitted(data, "indicators");
+            }
+            let included = data.get("indicators").and_then(Value::as_array).map_or(0, Vec::len);
+            if data.get("indicators_total").and_then(Value::as_u64).is_some_and(|total| total > included as u64) {
+                data.insert("indicators_url".to_owned(), json!(format!("/api/v1/alerts/{record}/indicators")));
+            }
+            if is_large {
+                shrink(data, limits.total);
+            }
         }
         // Take the label from the data rather than the summary, because only the ID of a record above the sink's
         // clearance may be disclosed.
@@ -41,10 +66,38 @@ impl Message {
         let is_edit = matches!(event["type"].as_str()?.rsplit('.').next(), Some("updated" | "responded"));
         Some(Message {
             encoded: encoded.clone(),
-            record: event["subject"].as_str()?.parse().ok()?,
+            record,
             is_notable: !is_edit || encoded.is_significant(),
             envelope: Envelope { event },
         })
+    }
+}
+
+fn mark_omitted(data: &mut Map<String, Value>, field: &str) {
+    data.insert("thin".to_owned(), json!(true));
+    if let Value::Array(omitted) = data.entry("omitted").or_insert(json!([]))
+        && omitted.iter().all(|name| name != field)
+    {
+        omitted.push(field.into());
+    }
+}
+
+/// Truncates or removes the largest field of a record until the record has at most `bytes_max` bytes.
+fn shrink(data: &mut Map<String, Value>, bytes_max: usize) {
+    while let excess @ 1.. = serde_json::to_vec(data).map_or(0, |json| json.len().saturating_sub(bytes_max)) {
+        let is_kept = |field: &str| THIN_FIELDS.contains(&field) || KEPT_FIELDS.contains(&field);
+        let largest = data.iter().filter(|(field, _)| !is_kept(field)).max_by_key(|(_, value)| value.to_string().len());
+        let Some(field) = largest.map(|(field, _)| field.clone()) else { return };
+        match data.get_mut(&field) {
+            Some(Value::String(text)) if text.len() > TEXT_BYTES_MIN => {
+                // Remove at most half, because another field may then be the largest.
+                let length = text.len().saturating_sub(excess + TEXT_BYTES_MIN).max(text.len() / 2);
+                text.truncate((0..=length).rfind(|at| text.is_char_boundary(*at)).unwrap_or(0));
+                text.push('…');
+            }
+            _ => drop(data.remove(&field)),
+        }
+        mark_omitted(data, &field);
     }
 }
 
@@ -80,6 +133,22 @@ impl Envelope {
 
     pub(crate) fn is_exercise(&self) -> bool {
         self.kind().starts_with("exercise.")
+    }
+
+    /// Returns the label, state, owner and code of the record, such as `TLP:GREEN SEVERE UA 108M-SBXH`. It has no free
+    /// text.
+    pub(crate) fn headline(&self) -> String {
+        let field = |name| self.field(name).unwrap_or_default();
+        let state = match (self.kind().rsplit('.').next().unwrap_or_default(), self.field("status")) {
+            (_, Some(status)) if status != "active" => status.to_owned(),
+            ("created", _) => field("severity").to_owned(),
+            ("updated" | "responded", _) => format!("now {}", field("severity")),
+            ("left", _) => "no longer matches filter".to_owned(),
+            (other, _) => other.to_owned(),
+        };
+        let state = if self.is_exercise() { format!("exercise {state}") } else { state };
+        let label = self.attribute("dataclassification");
+        format!("{label} {} {} {}", state.to_uppercase(), field("owner"), field("code")).trim().to_owned()
     }
 
     /// Returns a string field of the record.

@@ -1,4 +1,4 @@
-//! Delivery of syslog messages (RFC 5424) over TLS (RFC 5425).
+//! Delivery of syslog messages (RFC 5424) over TLS (RFC 5425) or plain TCP (RFC 6587).
 //!
 //! Syslog has no acknowledgements, and data written to a connection that has just failed is lost silently. Each batch
 //! therefore uses its own connection, and counts as delivered once the receiver has read it to the end and closed its
@@ -9,21 +9,28 @@ use std::ops::Deref;
 
 use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use url::Url;
 
+use crate::config::is_encrypted;
 use crate::connect::Endpoint;
 use crate::message::{Envelope, SendError};
 
-pub(crate) const PORT: u16 = 6514;
 /// The `local0` facility.
 const FACILITY: u8 = 16;
+
+pub(crate) fn default_port(url: &Url) -> u16 {
+    if is_encrypted(url) { 6514 } else { 514 }
+}
 
 pub(crate) async fn send(
     endpoint: &Endpoint,
     node: &str,
     messages: &[impl Deref<Target = Envelope>],
 ) -> Result<(), SendError> {
-    let frames: String = messages.iter().map(|message| frame(node, message)).collect();
-    let mut stream = endpoint.connect(PORT, true).await?;
+    // TLS requires octet counting. Many plain TCP receivers understand only line feeds, which JSON escapes.
+    let frame = |line: String| if is_encrypted(&endpoint.url) { format!("{} {line}", line.len()) } else { line + "\n" };
+    let frames: String = messages.iter().map(|message| frame(line(node, message))).collect();
+    let mut stream = endpoint.connect(default_port(&endpoint.url), true).await?;
     stream.write_all(frames.as_bytes()).await?;
     stream.shutdown().await?;
     match stream.read(&mut [0]).await {
@@ -36,7 +43,7 @@ pub(crate) async fn send(
     }
 }
 
-fn frame(node: &str, message: &Envelope) -> String {
+fn line(node: &str, message: &Envelope) -> String {
     // Never use severity 0 (emergency), which syslog daemons broadcast to every terminal.
     let severity =
         match message.field("severity").filter(|_| message.field("status") == Some("active") && !message.is_exercise())
@@ -48,8 +55,7 @@ fn frame(node: &str, message: &Envelope) -> String {
             None => 6,
         };
     let (priority, time) = (FACILITY * 8 + severity, message.attribute("recordedtime"));
-    let line = format!("<{priority}>1 {time} {node} vatra - {} - {}", message.kind(), label_first(&message.event));
-    format!("{} {line}", line.len())
+    format!("<{priority}>1 {time} {node} vatra - {} - {}", message.kind(), label_first(&message.event))
 }
 
 /// Serialises an event with its TLP label as the first member, because receivers truncate long messages.

@@ -1,4 +1,4 @@
-//! Webhook delivery according to Standard Webhooks 1.0, with a CloudEvent as the body.
+//! Webhook delivery of a CloudEvent or a templated body, optionally signed according to Standard Webhooks 1.0.
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
@@ -6,7 +6,8 @@ use ed25519_dalek::{Signer, SigningKey};
 use hmac::{Hmac, KeyInit, Mac};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::client::conn::http1::{SendRequest, handshake};
-use hyper::{Request, StatusCode};
+use hyper::header::{HeaderName, HeaderValue};
+use hyper::{HeaderMap, Request, StatusCode};
 use hyper_util::rt::TokioIo;
 use sha2::Sha256;
 use url::Position;
@@ -16,9 +17,16 @@ use crate::config::{SinkConfig, host};
 use crate::connect::{Endpoint, is_public};
 use crate::delivery::now;
 use crate::message::{Envelope, SendError};
+use crate::proxy::{Proxy, environment};
+use crate::template::Template;
 
 /// Maximum size of a response body that is drained so that the connection can be reused.
 const RESPONSE_BYTES_MAX: usize = 64 * 1024;
+/// Maximum number of additional headers.
+const HEADERS_MAX: usize = 20;
+/// Headers that control the connection or the framing of a request.
+const RESERVED_HEADERS: [&str; 8] =
+    ["connection", "content-length", "expect", "host", "te", "trailer", "transfer-encoding", "upgrade"];
 
 enum Key {
     Shared(Box<Hmac<Sha256>>),
@@ -47,8 +55,33 @@ impl Key {
     }
 }
 
+/// Parses `Name: value` lines. An error gives only the position, because a header is usually a credential.
+fn parse_headers(lines: &[String]) -> Result<HeaderMap, DraftError> {
+    if lines.len() > HEADERS_MAX {
+        return Err(DraftError::new("headers", format!("has more than {HEADERS_MAX} entries"), "remove some"));
+    }
+    let parse = |line: &str| {
+        let (name, value) = line.split_once(':')?;
+        let (name, mut value) = (name.trim().parse::<HeaderName>().ok()?, value.trim().parse::<HeaderValue>().ok()?);
+        value.set_sensitive(true);
+        let is_reserved = RESERVED_HEADERS.contains(&name.as_str())
+            || ["ce-", "proxy-", "webhook-"].iter().any(|prefix| name.as_str().starts_with(prefix));
+        (!is_reserved).then_some((name, value))
+    };
+    let header = |(number, line): (usize, &String)| {
+        parse(line).ok_or_else(|| {
+            let remedy = "use the form `Name: value`, and no header that the sink sets itself, such as Host";
+            DraftError::new("headers", format!("has an invalid or reserved header at position {number}"), remedy)
+        })
+    };
+    (1..).zip(lines).map(header).collect()
+}
+
 pub(crate) struct Webhook {
     endpoint: Endpoint,
+    proxy: Option<Proxy>,
+    headers: HeaderMap,
+    template: Option<Template>,
     keys: Vec<Key>,
     allow_private: bool,
     binary: bool,
@@ -56,9 +89,9 @@ pub(crate) struct Webhook {
 }
 
 impl Webhook {
-    pub(crate) fn new(config: &SinkConfig, endpoint: Endpoint) -> Result<Webhook, DraftError> {
+    pub(crate) fn new(config: &SinkConfig, endpoint: Endpoint, node: &str) -> Result<Webhook, DraftError> {
         let keys: Option<Vec<Key>> = config.secrets.iter().map(|text| Key::parse(text)).collect();
-        let Some(keys) = keys.filter(|keys| !keys.is_empty()) else {
+        let Some(keys) = keys else {
             return Err(DraftError::new(
                 "secrets",
                 "must contain valid Standard Webhooks keys",
@@ -68,22 +101,35 @@ impl Webhook {
         if !config.allow_private && host(&endpoint.url).parse().is_ok_and(|address| !is_public(address)) {
             return Err(DraftError::new("url", "is a private address", "pass --allow-private if this is intended"));
         }
-        Ok(Webhook { endpoint, keys, allow_private: config.allow_private, binary: config.binary, connection: None })
+        Ok(Webhook {
+            proxy: Proxy::select(config, &endpoint.url, environment)?,
+            headers: parse_headers(&config.headers)?,
+            template: Template::new(config, node)?,
+            endpoint,
+            keys,
+            allow_private: config.allow_private,
+            binary: config.binary,
+            connection: None,
+        })
     }
 
     pub(crate) async fn send(&mut self, message: &Envelope) -> Result<(), SendError> {
+        let request = self.request(message)?;
         // The receiver may have closed the idle connection, so fall back to a new one on any error.
         let reused = match self.connection.take() {
-            Some(connection) => self.post(connection, message).await.ok(),
+            Some(connection) => self.post(connection, request.clone()).await.ok(),
             None => None,
         };
         let status = match reused {
             Some(status) => status,
             None => {
-                let (connection, driver) =
-                    handshake(TokioIo::new(self.endpoint.connect(443, self.allow_private).await?)).await?;
+                let stream = match &self.proxy {
+                    Some(proxy) => proxy.connect(&self.endpoint, self.allow_private).await?,
+                    None => self.endpoint.connect(443, self.allow_private).await?,
+                };
+                let (connection, driver) = handshake(TokioIo::new(stream)).await?;
                 tokio::spawn(driver);
-                self.post(connection, message).await?
+                self.post(connection, request).await?
             }
         };
         match status.as_u16() {
@@ -99,9 +145,8 @@ impl Webhook {
     async fn post(
         &mut self,
         mut connection: SendRequest<Full<Bytes>>,
-        message: &Envelope,
+        request: Request<Full<Bytes>>,
     ) -> Result<StatusCode, SendError> {
-        let request = self.request(message)?;
         connection.ready().await?;
         let (head, body) = connection.send_request(request).await?.into_parts();
         if Limited::new(body, RESPONSE_BYTES_MAX).collect().await.is_ok() {
@@ -110,11 +155,15 @@ impl Webhook {
         Ok(head.status)
     }
 
-    fn request(&self, message: &Envelope) -> hyper::http::Result<Request<Full<Bytes>>> {
+    fn request(&self, message: &Envelope) -> Result<Request<Full<Bytes>>, SendError> {
         let url = &self.endpoint.url;
-        let (body, media_type) = match self.binary {
-            true => (message.event["data"].to_string(), "application/json"),
-            false => (message.event.to_string(), "application/cloudevents+json"),
+        let (body, media_type) = match &self.template {
+            Some(template) => {
+                let body = template.render(message);
+                (body.map_err(|problem| SendError::Rejected(format!("template {problem}")))?, "application/json")
+            }
+            None if self.binary => (message.event["data"].to_string(), "application/json"),
+            None => (message.event.to_string(), "application/cloudevents+json"),
         };
         // Dots separate the fields of the signed content, so the ID must not contain any.
         let (id, seconds) = (message.attribute("id").replace('.', "_"), now().0 / 1000);
@@ -124,16 +173,19 @@ impl Webhook {
             .header("user-agent", concat!("vatra/", env!("CARGO_PKG_VERSION")))
             .header("content-type", media_type)
             .header("webhook-id", id)
-            .header("webhook-timestamp", seconds)
-            .header(
-                "webhook-signature",
-                Vec::from_iter(self.keys.iter().map(|key| key.sign(content.as_bytes()))).join(" "),
-            );
+            .header("webhook-timestamp", seconds);
+        if !self.keys.is_empty() {
+            let signatures = Vec::from_iter(self.keys.iter().map(|key| key.sign(content.as_bytes())));
+            request = request.header("webhook-signature", signatures.join(" "));
+        }
         for (name, value) in message.event.as_object().filter(|_| self.binary).into_iter().flatten() {
             if let Some(value) = value.as_str().filter(|_| name != "datacontenttype") {
                 request = request.header(format!("ce-{name}"), value);
             }
         }
-        request.body(body.into())
+        let mut request = request.body(Full::from(body))?;
+        // These replace a default of the same name, such as the content type.
+        request.headers_mut().extend(self.headers.clone());
+        Ok(request)
     }
 }

@@ -33,31 +33,43 @@ impl SinkKind {
     }
 }
 
+/// A built-in body template for a webhook.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum SinkPreset {
+    /// A short message for an incoming webhook of Slack or Mattermost. Like e-mail, it omits minor edits and imports.
+    #[serde(alias = "mattermost")]
+    Slack,
+    /// The whole event, for Splunk's HTTP Event Collector.
+    SplunkHec,
+}
+
 /// The destination and delivery options of a sink.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SinkConfig {
     /// The delivery protocol.
     pub kind: SinkKind,
-    /// URL of the receiver. Use `https://` or `http://` for a webhook; `tls://` for syslog; `tls://` or `nats://` for
-    /// NATS; and `smtps://`, `starttls://` or `smtp://` for e-mail.
+    /// URL of the receiver. Use `https://` or `http://` for a webhook; `tls://` or `tcp://` for syslog; `tls://` or
+    /// `nats://` for NATS; and `smtps://`, `starttls://` or `smtp://` for e-mail.
     pub url: String,
     /// The most restrictive TLP label that the sink may receive.
     pub tlp: Tlp,
-    /// Credentials. For a webhook, `whsec_` or `whsk_` signing keys; each request is signed with all of them. For NATS
-    /// and e-mail, `user:password`. NATS also accepts a token.
+    /// Credentials. For a webhook, optional `whsec_` or `whsk_` signing keys; each request is signed with all of them.
+    /// For NATS and e-mail, `user:password`. NATS also accepts a token.
     #[serde(default)]
     pub secrets: Vec<String>,
     /// Whether a webhook may connect to loopback and private addresses.
     #[serde(default)]
     pub allow_private: bool,
-    /// Whether sealed and large records are sent in full. By default, only their identifying fields are sent.
+    /// Whether sealed and large records are sent in full. By default, a sealed record is reduced to its identifying
+    /// fields, and a large one links to its indicators.
     #[serde(default)]
     pub whole: bool,
     /// Whether a webhook sends CloudEvents in binary content mode instead of structured mode.
     #[serde(default)]
     pub binary: bool,
-    /// PEM-encoded CA certificates to trust instead of the system's root certificates.
+    /// PEM-encoded CA certificates, or the receiver's self-signed certificate, to trust instead of the system's roots.
     pub ca: Option<String>,
     /// PEM-encoded client certificate and private key, for mutual TLS.
     pub certificate: Option<String>,
@@ -72,6 +84,23 @@ pub struct SinkConfig {
     /// `red`, because the log names records of every label. Not supported for e-mail.
     #[serde(default)]
     pub audit: bool,
+    /// SHA-256 fingerprint of the receiver's certificate, in hexadecimal. Only that certificate is accepted, whatever its
+    /// issuer, names and dates. Not supported for e-mail.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pin: Option<String>,
+    /// Additional HTTP headers of a webhook, each as `Name: value`. They are as secret as `secrets`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub headers: Vec<String>,
+    /// URL of the HTTP proxy for a webhook, or `none`. By default, an HTTPS webhook follows `HTTPS_PROXY` and `NO_PROXY`
+    /// in the environment of the node that delivers it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub proxy: Option<String>,
+    /// MiniJinja template for the JSON body of a webhook.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub template: Option<String>,
+    /// Built-in template for the body of a webhook.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub preset: Option<SinkPreset>,
 }
 
 impl fmt::Debug for SinkConfig {

@@ -239,3 +239,27 @@ async fn gone_stops_sink_without_retry() {
     assert!(matches!(reason, SinkStopReason::Gone), "{reason:?}");
     assert_eq!((delivery.numbers(), delivery.progress.borrow().position), (vec![1], Position(0)));
 }
+
+#[test]
+fn large_record_keeps_its_text_and_links_to_its_indicators() {
+    let mut view = json!({
+        "tlp": "green", "title": "Botnet", "body": "я".repeat(15_000), "sectors": ["energy"],
+        "indicators": vec![json!({"value": "bad.example"}); 900], "indicators_total": 900,
+    });
+    let data = |view: &Value, kind: &str, url: &str| {
+        let config = serde_json::from_value(json!({"kind": kind, "url": url, "tlp": "green"})).unwrap();
+        let stored = StoredEvent { view: view.to_string().into_bytes().into(), ..event(1) };
+        let encoded = Arc::new(EncodedEvent::new(&stored, StoreId([7; 16])));
+        Sink::new(&config, "ua-1").unwrap().message(&encoded).unwrap().event["data"].clone()
+    };
+    let (webhook, syslog) = (data(&view, "webhook", "http://a.example"), data(&view, "syslog", "tcp://a.example"));
+    assert_eq!((&webhook["body"], &webhook["omitted"]), (&view["body"], &json!(["indicators"])));
+    assert_eq!(syslog["omitted"], json!(["indicators", "body"]));
+    assert!((6_000..=7_000).contains(&syslog.to_string().len()), "{syslog}");
+    for data in [webhook, syslog] {
+        assert_eq!(data["indicators_url"], format!("/api/v1/alerts/{}/indicators", record(1)));
+        assert_eq!(json!([data["title"], data["sectors"], data["indicators"]]), json!(["Botnet", ["energy"], null]));
+    }
+    view["audience"] = json!(["LT"]);
+    assert_eq!(data(&view, "webhook", "http://a.example"), json!({"tlp": "green", "thin": true}));
+}

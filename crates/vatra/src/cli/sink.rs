@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use anyhow::Context;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand};
-use vatra_api_types::{SinkConfig, SinkKind};
+use vatra_api_types::{SinkConfig, SinkKind, SinkPreset};
 use vatra_model::schema::enums::Tlp;
 
 use super::api::Api;
@@ -33,8 +33,8 @@ pub(crate) struct AddArgs {
     kind: SinkKind,
     #[command(flatten)]
     new: NewSubscription,
-    /// URL of the receiver. Schemes: https or http (webhook); tls (syslog); tls or nats (NATS); smtps, starttls or smtp
-    /// (email).
+    /// URL of the receiver. Schemes: https or http (webhook); tls or tcp (syslog); tls or nats (NATS); smtps, starttls or
+    /// smtp (email).
     #[arg(long)]
     url: String,
     /// Most restrictive TLP label that the sink receives.
@@ -44,13 +44,16 @@ pub(crate) struct AddArgs {
     /// Send the full contents of sealed and large records, instead of only a reference.
     #[arg(long)]
     whole: bool,
-    /// File with a secret: a whsec_ or whsk_ key for a webhook (repeat during key rotation), or user:password for NATS
-    /// and email.
+    /// File with a secret: a whsec_ or whsk_ key that signs a webhook (repeat during key rotation), or user:password
+    /// for NATS and email.
     #[arg(long, value_name = "FILE")]
     secret_file: Vec<PathBuf>,
-    /// PEM file of the CA to trust for the receiver, instead of the system trust store.
+    /// PEM file of the receiver's CA or self-signed certificate, to trust instead of the system trust store.
     #[arg(long, value_name = "FILE")]
     receiver_ca: Option<PathBuf>,
+    /// Accept only the certificate with this SHA-256 fingerprint, whatever its issuer, names and dates.
+    #[arg(long, value_name = "SHA256")]
+    pin: Option<String>,
     /// PEM file with a client certificate and private key to present to the receiver.
     #[arg(long, value_name = "FILE")]
     client_cert: Option<PathBuf>,
@@ -60,6 +63,18 @@ pub(crate) struct AddArgs {
     /// Webhook: send CloudEvents in binary content mode.
     #[arg(long)]
     binary: bool,
+    /// Webhook: file with additional HTTP headers, one `Name: value` per line. They are stored as secrets.
+    #[arg(long, value_name = "FILE")]
+    header_file: Option<PathBuf>,
+    /// Webhook: URL of an HTTP proxy, or `none` (default: HTTPS_PROXY and NO_PROXY of the node).
+    #[arg(long, value_name = "URL")]
+    proxy: Option<String>,
+    /// Webhook: file with a MiniJinja template for the JSON body.
+    #[arg(long, value_name = "FILE")]
+    template_file: Option<PathBuf>,
+    /// Webhook: built-in body template.
+    #[arg(long, value_parser = preset_parser())]
+    preset: Option<SinkPreset>,
     /// NATS: subject prefix (default: vatra).
     #[arg(long, value_name = "PREFIX")]
     subject: Option<String>,
@@ -79,6 +94,11 @@ fn kind_parser() -> impl TypedValueParser<Value = SinkKind> {
     PossibleValuesParser::new(names).try_map(|name| serde_json::from_value::<SinkKind>(name.into()))
 }
 
+fn preset_parser() -> impl TypedValueParser<Value = SinkPreset> {
+    PossibleValuesParser::new(["slack", "mattermost", "splunk-hec"])
+        .try_map(|name| serde_json::from_value::<SinkPreset>(name.into()))
+}
+
 pub(crate) fn run(command: SinkCommand, api: &Api, out: &mut Printer) -> anyhow::Result<Exit> {
     let args = match command {
         SinkCommand::Add(args) => *args,
@@ -89,6 +109,7 @@ pub(crate) fn run(command: SinkCommand, api: &Api, out: &mut Printer) -> anyhow:
             .with_context(|| format!("{} is not valid UTF-8", path.display()))?;
         Ok(text.trim().to_owned())
     };
+    let headers = args.header_file.as_ref().map(read).transpose()?.unwrap_or_default();
     let sink = SinkConfig {
         kind: args.kind,
         url: args.url,
@@ -103,6 +124,11 @@ pub(crate) fn run(command: SinkCommand, api: &Api, out: &mut Printer) -> anyhow:
         from: args.from,
         to: args.to,
         audit: args.audit,
+        pin: args.pin,
+        headers: headers.lines().filter(|line| !line.trim().is_empty()).map(str::to_owned).collect(),
+        proxy: args.proxy,
+        template: args.template_file.as_ref().map(read).transpose()?,
+        preset: args.preset,
     };
     subscription::add(args.new, None, Some(sink), api, out)
 }

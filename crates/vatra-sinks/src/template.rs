@@ -1,0 +1,144 @@
+//! Body templates for webhooks. Every `{{ expression }}` is written as a JSON value, so the text of an alert cannot
+//! change the structure of the body.
+
+use std::io;
+
+use minijinja::{Environment, ErrorKind, UndefinedBehavior};
+use serde::de::IgnoredAny;
+use serde_json::json;
+use vatra_api_types::{SinkConfig, SinkPreset};
+use vatra_model::WallMs;
+use vatra_model::draft::DraftError;
+
+use crate::defang::{chat, defang};
+use crate::message::Envelope;
+
+/// Maximum number of instructions for one body.
+const FUEL_MAX: u64 = 200_000;
+/// Maximum size of a body, in bytes.
+const BODY_BYTES_MAX: usize = 4 << 20;
+const NAME: &str = "body";
+
+const SLACK: &str = r#"{"text": {{ headline ~ ": " ~ (data.title or data.name or "see the node for details")|chat
+    ~ ("\n> " ~ data.body|chat if data.body else "")
+    ~ ("\n> Recommended action: " ~ data.instruction|chat if data.instruction else "")
+    ~ "\nFor full details, run `vatra alert show " ~ event.subject ~ "`" }} }"#;
+
+const SPLUNK_HEC: &str =
+    r#"{"time": {{ time }}, "host": {{ node }}, "source": "vatra", "sourcetype": "_json", "event": {{ event }} }"#;
+
+pub(crate) struct Template {
+    environment: Environment<'static>,
+    node: String,
+}
+
+/// A buffer that refuses to grow beyond [`BODY_BYTES_MAX`].
+struct Body(Vec<u8>);
+
+impl io::Write for Body {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.0.len() + bytes.len() > BODY_BYTES_MAX {
+            return Err(io::ErrorKind::FileTooLarge.into());
+        }
+        self.0.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl Template {
+    /// Compiles the sink's template or preset, if it has one, and tries it on an event with few fields.
+    pub(crate) fn new(config: &SinkConfig, node: &str) -> Result<Option<Template>, DraftError> {
+        let source = match (config.preset, &config.template) {
+            (Some(SinkPreset::Slack), _) => SLACK,
+            (Some(SinkPreset::SplunkHec), _) => SPLUNK_HEC,
+            (None, Some(source)) => source,
+            (None, None) => return Ok(None),
+        };
+        let mut environment = Environment::new();
+        environment.set_fuel(Some(FUEL_MAX));
+        environment.set_undefined_behavior(UndefinedBehavior::Chainable);
+        environment.add_filter("defang", |text: Option<String>| defang(&text.unwrap_or_default()));
+        environment.add_filter("chat", |text: Option<String>| chat(&text.unwrap_or_default()));
+        environment.set_formatter(|output, _, value| {
+            let json = serde_json::to_string(value).map_err(|_| ErrorKind::BadSerialization)?;
+            Ok(output.write_str(&json)?)
+        });
+        let invalid = |problem: String| {
+            let remedy = "write JSON without quotes around {{ }}, and allow for fields that an event lacks";
+            DraftError::new("template", problem, remedy)
+        };
+        environment
+            .add_template_owned(NAME, source.to_owned())
+            .map_err(|error| invalid(format!("is invalid: {error}")))?;
+        let template = Template { environment, node: node.to_owned() };
+        let event = json!({"type": "vatra.alert.created", "data": {"title": "Sample"}});
+        template.render(&Envelope { event }).map_err(invalid)?;
+        Ok(Some(template))
+    }
+
+    /// Returns the body for `message`. The error is a predicate that follows "template", and quotes no data.
+    pub(crate) fn render(&self, message: &Envelope) -> Result<String, String> {
+        let time = serde_json::from_value::<WallMs>(message.event["recordedtime"].clone()).unwrap_or_default();
+        let context = json!({
+            "event": message.event, "data": message.event["data"], "headline": message.headline(), "node": self.node,
+            "time": time.0 / 1000,
+        });
+        let mut body = Body(Vec::new());
+        let template = self.environment.get_template(NAME);
+        template.and_then(|it| it.render_captured_to(&context, &mut body).map(drop)).map_err(|error| {
+            match error.kind() {
+                ErrorKind::WriteFailure => format!("yields more than {BODY_BYTES_MAX} bytes"),
+                kind => format!("fails in line {}: {kind}", error.line().unwrap_or(1)),
+            }
+        })?;
+        serde_json::from_slice::<IgnoredAny>(&body.0).map_err(|error| format!("yields invalid JSON: {error}"))?;
+        Ok(String::from_utf8_lossy(&body.0).into_owned())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::Value;
+
+    use super::*;
+
+    const TITLE: &str = r#"", "channel": "<!here> http://bad.example"#;
+
+    fn render(setting: &str, value: &str) -> Result<Value, String> {
+        let config = json!({"kind": "webhook", "url": "https://soar.example", "tlp": "green", setting: value});
+        let template = Template::new(&serde_json::from_value(config).unwrap(), "ua-1").map_err(|it| it.problem)?;
+        let event = json!({
+            "type": "vatra.alert.created", "subject": "ab", "recordedtime": "1970-01-01T00:01:00.000Z",
+            "dataclassification": "TLP:GREEN",
+            "data": {"title": TITLE, "body": "@all", "severity": "severe", "owner": "UA", "code": "108M"},
+        });
+        Ok(serde_json::from_str(&template.unwrap().render(&Envelope { event })?).unwrap())
+    }
+
+    #[test]
+    fn alert_text_cannot_change_the_structure() {
+        let body = render("template", r#"{"a": {{ data.title|safe }}, "b": {{ data.absent.field }} }"#);
+        assert_eq!(body, Ok(json!({"a": TITLE, "b": null})));
+        let text = "TLP:GREEN SEVERE UA 108M: \", \"channel\": \"＜!here＞ hxxp://bad[.]example\n> ＠all\n\
+                    For full details, run `vatra alert show ab`";
+        assert_eq!(render("preset", "mattermost"), Ok(json!({"text": text})));
+        let body = render("preset", "splunk-hec").unwrap();
+        assert_eq!(json!([body["time"], body["host"], body["event"]["data"]["title"]]), json!([60, "ua-1", TITLE]));
+    }
+
+    #[test]
+    fn invalid_or_unbounded_template_is_rejected() {
+        for (source, problem) in [
+            ("{{", "is invalid"),
+            (r#"{"a": "{{ data.title }}"}"#, "invalid JSON"),
+            ("{% for a in range(999) %}{% for b in range(999) %} {% endfor %}{% endfor %}", "fuel"),
+            ("{% for a in range(99) %}{{ data.title * 9999 }}{% endfor %}", "more than"),
+        ] {
+            let error = render("template", source).unwrap_err();
+            assert!(error.contains(problem), "{error}");
+        }
+    }
+}
