@@ -5,6 +5,7 @@
 //! the merge rules are implemented in `vatra-record`.
 
 pub mod alert_elements;
+pub mod area;
 pub mod check;
 pub mod contact_elements;
 pub mod enums;
@@ -147,6 +148,7 @@ const GROW_ONLY: Rule = Rule::Set(SetJoin::GrowOnly);
 
 const ALERT: &[(&str, Rule)] = &[
     ("actions", ADD_WINS),
+    ("areas", ADD_WINS),
     ("attachments", ADD_WINS),
     ("body", NEWEST),
     ("certainty", NEWEST),

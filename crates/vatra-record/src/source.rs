@@ -28,7 +28,7 @@ impl Record {
     /// Performs a field-by-field three-way merge of the previous source version, the new one and the current record.
     ///
     /// The previous version is known from the hashes in the causal graph. `now` contains the operations of a create for
-    /// the new version. If `is_partial` is set, set elements that are absent from `now` are kept.
+    /// the new version. If `is_partial` is set, fields and set elements that are absent from `now` are kept.
     ///
     /// The label is not merged in this way: the stricter of the source's label and the current one applies.
     #[must_use]
@@ -62,7 +62,7 @@ impl Record {
                 _ => before.get(&field.hash()).copied().flatten(),
             };
             let new = value.and_then(digest);
-            let keep_if_absent = is_grow_only(schema, &field) || (is_partial && field.element.is_some());
+            let keep_if_absent = is_grow_only(schema, &field) || is_partial;
             if old == new || (new.is_none() && keep_if_absent) {
                 continue;
             }

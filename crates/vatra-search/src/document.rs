@@ -83,6 +83,7 @@ pub(crate) fn build(key: u64, version: u32, alert: &AlertView) -> (TantivyDocume
     texts.extend(alert.vulnerabilities.iter().chain(alert.timeline.iter().map(|entry| &entry.text)));
     texts.extend(alert.comments().into_iter().map(|(_, comment)| &comment.text));
     texts.extend(alert.attachments.iter().map(|file| &file.name));
+    texts.extend(alert.areas.iter().flat_map(|area| area.codes.iter().chain([&area.description])));
 
     let sighted = BTreeSet::from_iter(sighted_indicators(alert).into_iter().map(|(.., indicator)| &indicator.iid));
     // Each term maps to whether any of its indicators is for detection, and whether any has a sighting.

@@ -20,6 +20,7 @@ use crate::observable::normalize_all;
 use crate::schema::alert_elements::{
     Attachment, Indicator, IndicatorDraft, Reference, SourceState, TimelineEntry, Translation, write_element,
 };
+use crate::schema::area::Area;
 use crate::schema::check::{self, CheckResult};
 use crate::schema::enums::{Action, AlertKind, Certainty, Handling, Sector, Severity, Tlp, Urgency};
 use crate::schema::string_schemas::{Country, Id, Language, Line, Text, Token};
@@ -80,6 +81,11 @@ pub struct AlertDraft {
     #[serde(default)]
     #[schemars(with = "Vec<Country>", length(max = ELEMENTS_MAX))]
     pub countries: Vec<String>,
+    /// Affected areas.
+    // Omitted if empty, because the hash of a source state covers the serialised draft.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = ELEMENTS_MAX))]
+    pub areas: Vec<Area>,
     /// Incident classification codes.
     #[serde(default)]
     #[schemars(with = "Vec<Id>", length(max = ELEMENTS_MAX))]
@@ -133,10 +139,14 @@ pub struct AlertDraft {
     pub external_id: Option<String>,
     /// Time of the last modification in the source system. An older version never replaces a newer one.
     pub source_modified: Option<WallMs>,
-    /// Whether the source provided only part of the alert, such as one page of search results. If true, list items that
-    /// are absent from this request are kept.
+    /// Whether the source provided only part of the alert, such as one page of search results. If true, fields and list
+    /// items that are absent from this request are kept.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub source_partial: bool,
+    /// Whether the request may only update an alert with this `external_id`. If the member has none, the response is
+    /// 409 with the type `gone`. An import sets this for an item that the federation has already exported.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub update_only: bool,
 }
 
 impl AlertDraft {
@@ -162,6 +172,7 @@ impl AlertDraft {
             onset: None,
             expires: None,
             countries: Vec::new(),
+            areas: Vec::new(),
             classification: Vec::new(),
             handling: Vec::new(),
             references: Vec::new(),
@@ -177,6 +188,7 @@ impl AlertDraft {
             external_id: None,
             source_modified: None,
             source_partial: false,
+            update_only: false,
         }
     }
 
@@ -198,6 +210,7 @@ impl AlertDraft {
             onset: alert.onset,
             expires: alert.expires,
             countries: alert.countries,
+            areas: alert.areas,
             classification: alert.classification,
             handling: alert.handling,
             references: alert.references,
@@ -273,6 +286,7 @@ impl AlertDraft {
             expires: set_if_some(draft.expires),
             sectors: SetPatch::Exactly(draft.sectors),
             countries: SetPatch::Exactly(draft.countries),
+            areas: SetPatch::Exactly(draft.areas),
             classification: SetPatch::Exactly(draft.classification),
             handling: SetPatch::Exactly(draft.handling),
             references: SetPatch::Exactly(draft.references),
@@ -303,7 +317,7 @@ impl AlertDraft {
     #[must_use]
     pub fn source_state(&self) -> SourceState {
         // Exclude import metadata, so that identical content always has the same hash.
-        let content = AlertDraft { source_modified: None, source_partial: false, ..self.clone() };
+        let content = AlertDraft { source_modified: None, source_partial: false, update_only: false, ..self.clone() };
         let hash = Sha256::digest(write_element(&content));
         SourceState { hash: hex::encode(&hash[..8]), number: 1, modified_at: self.source_modified }
     }
@@ -359,6 +373,7 @@ impl AlertDraft {
         ops.time("onset", self.onset);
         ops.time("expires", self.expires);
         ops.keys("countries", self.countries);
+        ops.elements("areas", &self.areas)?;
         ops.keys("classification", self.classification);
         ops.keys("handling", self.handling.iter().map(ToString::to_string));
         ops.elements("references", &self.references)?;

@@ -15,6 +15,7 @@ use crate::observable::normalize_all;
 use crate::schema::alert_elements::{
     Attachment, Element, Indicator, IndicatorDraft, Reference, TimelineEntry, Translation,
 };
+use crate::schema::area::Area;
 use crate::schema::check::{self, CheckResult};
 use crate::schema::enums::{Action, AlertStatus, Certainty, Handling, Sector, Severity, Tlp, Urgency};
 use crate::schema::string_schemas::{Country, Id, Language, Line, ListOrChange, Text};
@@ -88,6 +89,10 @@ pub struct AlertPatch {
     #[serde(skip_serializing_if = "SetPatch::is_keep")]
     #[schemars(with = "ListOrChange<Country, 0, ELEMENTS_MAX>")]
     pub countries: SetPatch<String>,
+    /// Affected areas. Remove one by its `description`.
+    #[serde(skip_serializing_if = "SetPatch::is_keep")]
+    #[schemars(with = "ListOrChange<Area, 0, ELEMENTS_MAX>")]
+    pub areas: SetPatch<Area>,
     /// Incident classification codes.
     #[serde(skip_serializing_if = "SetPatch::is_keep")]
     #[schemars(with = "ListOrChange<Id, 0, ELEMENTS_MAX>")]
@@ -212,6 +217,7 @@ impl AlertPatch {
             return Err(DraftError::new("timeline", problem, "add an entry with the correction"));
         }
         check::each("countries", self.countries.added(), |text| check::country("", text))?;
+        check::each("areas", self.areas.added(), Element::check)?;
         check::each("classification", self.classification.added(), |text| check::classification("", text))?;
         check::each("references", self.references.added(), Element::check)?;
         check::each("vulnerabilities", self.vulnerabilities.added(), |text| check::id("", text))?;
@@ -298,6 +304,7 @@ impl AlertPatch {
         ops.patched("expires", self.expires, time_value);
         ops.patched_keys("sectors", texts_of(&self.sectors), &texts(&view.sectors))?;
         ops.patched_keys("countries", self.countries, &view.countries)?;
+        ops.patched_elements("areas", &self.areas, &view.areas)?;
         ops.patched_keys("classification", self.classification, &view.classification)?;
         ops.patched_keys("handling", texts_of(&self.handling), &texts(&view.handling))?;
         ops.patched_elements("references", &self.references, &view.references)?;

@@ -14,6 +14,7 @@ use crate::file::StoredFile;
 use crate::ids::{ChangeId, MemberCode, RecordId};
 use crate::part::{PartName, PartRef, part_id};
 use crate::schema::alert_elements::{Attachment, Indicator, Reference, SourceState, TimelineEntry, Translation};
+use crate::schema::area::Area;
 use crate::schema::enums::{
     Action, Agreement, AlertKind, AlertStatus, Assessment, Assistance, Certainty, Handling, Sector, Severity, Tlp,
     Urgency,
@@ -98,6 +99,9 @@ pub struct AlertView {
     /// Affected countries.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub countries: Vec<String>,
+    /// Affected areas.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub areas: Vec<Area>,
     /// Incident classification codes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub classification: Vec<String>,

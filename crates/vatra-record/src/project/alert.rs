@@ -95,6 +95,7 @@ fn default_view(header: &ViewHeader<'_>) -> AlertView {
         expires: None,
         sectors: Vec::new(),
         countries: Vec::new(),
+        areas: Vec::new(),
         classification: Vec::new(),
         handling: Vec::new(),
         references: Vec::new(),
@@ -163,6 +164,7 @@ fn read_element(view: &mut AlertView, merger: &mut Merger, group: &[Cell<'_>]) {
     match name {
         "sectors" => view.sectors.extend(merger.parsed_key(group, Sector::find)),
         "countries" => view.countries.extend(owned(merger.key(group, |key| check::country("", key).is_ok()))),
+        "areas" => view.areas.extend(merger.keyed(group, RemoveWins::No)),
         "classification" => {
             view.classification.extend(owned(merger.key(group, |key| check::classification("", key).is_ok())));
         }

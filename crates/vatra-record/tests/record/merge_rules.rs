@@ -235,3 +235,12 @@ fn no_edit_lowers_the_label() {
     let unlabelled = [create(1, 0, Vec::new()), edit(2, "LT", 1, &[1], vec![set("tlp", "clear")])];
     assert_eq!(alert_of(&unlabelled).tlp, Tlp::AmberStrict);
 }
+
+#[test]
+fn concurrent_areas_are_united_and_invalid_ones_are_ignored() {
+    let north = add_json("areas", "North", r#"{"description":"North","circles":["50,36 5"]}"#);
+    let south = add_json("areas", "South", r#"{"description":"South","codes":["UA-65"]}"#);
+    let invalid = add_json("areas", "West", r#"{"description":"West","circles":["500,36 5"]}"#);
+    let view = concurrent(vec![south, invalid], vec![north, remove("areas", "South")]);
+    assert_eq!(Vec::from_iter(view.areas.iter().map(|area| area.description.as_str())), ["North", "South"]);
+}

@@ -90,3 +90,10 @@ fn reimport_applies_the_stricter_label() {
     assert_eq!(merge("clear"), (vec![], vec!["tlp".to_owned()]));
     assert_eq!(merge("green"), (vec![], vec![]), "the source did not change its label");
 }
+
+#[test]
+fn partial_reimport_keeps_absent_fields_and_elements() {
+    let record = built(&[create(1, 0, source_ops(vec![set("instruction", "Patch."), add("countries", "LT")]))]);
+    let changes = record.source_changes(&source_ops(vec![add("countries", "PL")]), true);
+    assert_eq!(changes.ops, [add("countries", "PL")]);
+}

@@ -67,6 +67,9 @@ pub(crate) struct AlertFields {
     /// Affected countries as ISO 3166-1 alpha-2 codes, or EU.
     #[arg(long = "country", value_name = "CODE", value_delimiter = ',')]
     countries: Vec<String>,
+    /// Affected area: a description, or {"description":..,"codes":..,"polygons":..,"circles":..}.
+    #[arg(long = "area", value_name = "TEXT|JSON", value_parser = area)]
+    areas: Vec<Value>,
     /// Classification codes, such as availability:outage.
     #[arg(long, value_name = "CODE", value_delimiter = ',')]
     classification: Vec<String>,
@@ -138,6 +141,7 @@ impl AlertFields {
         let lists = [
             ("sectors", json!(self.sectors)),
             ("countries", json!(self.countries)),
+            ("areas", json!(self.areas)),
             ("classification", json!(self.classification)),
             ("handling", json!(self.handling)),
             ("references", json!(self.references)),
@@ -216,6 +220,10 @@ pub(crate) fn url_or_object(text: &str) -> Result<Value, String> {
 
 fn indicator(text: &str) -> Result<Value, String> {
     if text.starts_with(['{', '[']) { json_object(text) } else { Ok(json!({"value": text})) }
+}
+
+fn area(text: &str) -> Result<Value, String> {
+    if text.starts_with('{') { json_object(text) } else { Ok(json!({"description": text})) }
 }
 
 fn timeline(text: &str) -> Result<Value, String> {

@@ -84,6 +84,7 @@ impl CoWriterText {
         self.retain_keys("classification", &mut draft.classification);
         self.retain_keys("vulnerabilities", &mut draft.vulnerabilities);
         self.retain_keys("related", &mut draft.related);
+        self.retain_elements("areas", &mut draft.areas);
         self.retain_elements("references", &mut draft.references);
         self.retain_elements("indicators", &mut draft.indicators);
         self.retain_elements("attachments", &mut draft.attachments);

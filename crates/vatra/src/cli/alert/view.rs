@@ -5,6 +5,7 @@ use std::io;
 use serde::Serialize;
 use vatra_api_types::Stored;
 use vatra_model::WallMs;
+use vatra_model::schema::area::Area;
 use vatra_model::view::{AlertView, EndReason, OwnerStatus, ResponseView, Scalar};
 
 use crate::cli::print::{self, Printer, flat};
@@ -34,6 +35,7 @@ pub(super) fn print(alert: &Stored<AlertView>, out: &mut Printer) -> io::Result<
     for (name, text) in named!(alert: body, instruction).into_iter().filter(|(_, text)| !text.is_empty()) {
         out.line(&format!("\n{}\n{}", print::bold(name), print::sanitize(&text)))?;
     }
+    print_list("areas", alert.areas.iter().map(format_area), out)?;
     print_list("references", &alert.references, out)?;
     print_indicators(alert, out)?;
     print_list("attachments", &alert.attachments, out)?;
@@ -122,6 +124,14 @@ fn format_response(response: &ResponseView) -> String {
     let visible = flat(&shown) + &String::from_iter(sightings);
     let severity = response.answered.as_ref().map_or("lower", |answered| answered.severity.as_str());
     if response.outdated { format!("outdated (severity was {severity}): {visible}") } else { visible }
+}
+
+/// Formats an area on one line. A polygon is summarised, because it can have a thousand points.
+fn format_area(area: &Area) -> String {
+    let circles = area.circles.iter().map(|circle| format!("circle {} km", circle.replace(' ', " radius ")));
+    let polygons = area.polygons.iter().map(|points| format!("polygon with {} corners", points.matches(' ').count()));
+    let details = Vec::from_iter(area.codes.iter().cloned().chain(circles).chain(polygons)).join("; ");
+    if details.is_empty() { area.description.clone() } else { format!("{} ({details})", area.description) }
 }
 
 /// Formats the concurrent values of a field.
