@@ -36,6 +36,8 @@ pub struct Publisher {
     pub sender: String,
     /// Display names of the federation's members.
     pub members: BTreeMap<MemberCode, String>,
+    /// [ID](crate::origin::federation_id) of the federation.
+    pub federation: String,
 }
 
 impl Publisher {
@@ -229,7 +231,8 @@ fn classification(alert: &AlertView) -> impl Iterator<Item = String> {
     alert
         .classification
         .iter()
-        .filter(move |code| !is_own(code))
+        // The marks of other federations stay, so that they recognise their alerts.
+        .filter(move |code| !is_own(code) || code.starts_with(crate::origin::PREFIX))
         .cloned()
         .chain(alert.exercise.iter().map(|exercise| format!("exercise:{}", exercise.name)))
 }

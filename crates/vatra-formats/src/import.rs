@@ -6,8 +6,8 @@
 //! `AlertDraft::check`. A draft may have more indicators than fit into one change.
 //!
 //! Rules common to all formats:
-//! - **External ID.** Every draft has an ID that depends only on the item: `kev:<CVE>`, `misp:<uuid>`, the STIX ID or
-//!   `csaf:<namespace>:<id>`. An NDJSON line uses its `external_id`, or else `line:` and a hash of the line, and
+//! - **External ID.** Every draft has an ID that depends only on the item: `kev:<CVE>`, `misp:<uuid>`, the STIX ID,
+//!   `cap:<sender>|<identifier>` or `csaf:<namespace>:<id>`. An NDJSON line uses its `external_id`, or else `line:` and a hash of the line, and
 //!   a list of indicators uses `list:<file name>`. A newer
 //!   version of an item has the same ID; the caller is responsible for updating the existing alert.
 //! - **Determinism.** An item produces the same draft regardless of the order of its parts and of the rest of the file,
@@ -26,9 +26,11 @@
 //! - **Length.** A long title is truncated with an ellipsis and repeated in full at the start of the body. A long body
 //!   is truncated with a `[cut]` marker. All other omissions are counted at the end of the body or in
 //!   [`Importer::skipped`].
+//! - **Own alerts** that another system returns yield no item, and are counted under [`OWN_ALERT`].
 //! - **Exercises** are rejected, because an import creates real alerts.
 
 mod builder;
+pub mod cap;
 mod csaf;
 mod detect;
 mod json;
@@ -37,6 +39,7 @@ mod label;
 mod list;
 mod misp;
 mod ndjson;
+mod partial;
 pub(crate) mod patterns;
 mod sectors;
 mod stix;
@@ -56,6 +59,10 @@ use vatra_model::{Class, MemberCode, WallMs};
 pub use detect::{DETECT_HEAD_BYTES, detect};
 pub use json::{ITEMS_MAX, NESTING_MAX};
 pub use ndjson::LINE_BYTES_MAX;
+pub use partial::merge_partial;
+
+/// Key under which [`Importer::skipped`] counts the items that the importing federation exported itself.
+pub const OWN_ALERT: &str = "alert of this federation";
 
 /// Maximum size of an input file, in bytes.
 pub const INPUT_BYTES_MAX: usize = 256 * 1024 * 1024;
@@ -77,12 +84,14 @@ pub enum Format {
     List,
     /// A table of indicators, delimited by commas, semicolons or tabs.
     Csv,
+    /// CAP 1.2 or 1.1: a message, or an Atom feed, RSS feed or EDXL envelope that contains messages.
+    Cap,
 }
 
 impl Format {
     /// All supported formats.
-    pub const ALL: [Format; 7] =
-        [Format::Ndjson, Format::Kev, Format::Misp, Format::Stix, Format::Csaf, Format::List, Format::Csv];
+    pub const ALL: [Format; 8] =
+        [Format::Ndjson, Format::Kev, Format::Misp, Format::Stix, Format::Csaf, Format::List, Format::Csv, Format::Cap];
 
     /// Returns the name of the format, as used on the command line.
     #[must_use]
@@ -95,6 +104,7 @@ impl Format {
             Format::Csaf => "csaf",
             Format::List => "list",
             Format::Csv => "csv",
+            Format::Cap => "cap",
         }
     }
 }
@@ -107,7 +117,7 @@ impl fmt::Display for Format {
 
 /// Error returned when a string is not the name of a [`Format`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[error("unknown format: expected ndjson, kev, misp, stix, csaf, list or csv")]
+#[error("unknown format: expected ndjson, kev, misp, stix, csaf, cap, list or csv")]
 pub struct ParseFormatError;
 
 impl std::str::FromStr for Format {
@@ -142,6 +152,12 @@ pub struct ImportDefaults {
     pub include_unpublished: bool,
     /// Name of the file without its directory. It becomes the title of an alert that has only indicators.
     pub file_name: Option<String>,
+    /// Unrecognised markings that the operator has reviewed and that do not restrict sharing: IDs of STIX marking
+    /// definitions, or MISP tags. Every other marking and every TLP label still applies.
+    pub accepted_markings: Vec<String>,
+    /// [ID](crate::origin::federation_id) of the importing federation. If it is `None`, every export from Vatra counts
+    /// as that federation's own.
+    pub federation: Option<String>,
 }
 
 /// The result of importing one item of a file.
@@ -266,10 +282,18 @@ pub fn import<'a>(bytes: &'a [u8], format: Format, defaults: &'a ImportDefaults)
             Format::Misp => Box::new(misp::read(bytes, defaults)),
             Format::Stix => stix::read(bytes, defaults),
             Format::Csaf => Box::new(csaf::read(bytes, defaults)),
+            Format::Cap => Box::new(cap::read(bytes, defaults)),
             Format::List | Format::Csv => Box::new(list::Reader { bytes: Some(bytes), format, defaults }),
         }
     };
     Importer { source, skipped: BTreeMap::new(), seen: BTreeMap::new() }
+}
+
+/// Adds `number` to the count of skipped objects of type `kind`.
+pub(crate) fn count(skipped: &mut BTreeMap<String, usize>, kind: &str, number: usize) {
+    if number > 0 {
+        *skipped.entry(kind.to_owned()).or_default() += number;
+    }
 }
 
 /// Iterator over the items of a file, in order. Created by [`import`].

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use vatra_model::WallMs;
+use vatra_model::schema::area::Area;
 use vatra_model::schema::enums::{Action, AlertStatus, Handling, Tlp};
 
 use super::{
@@ -72,6 +73,7 @@ pub fn message(publication: Publication<'_>) -> String {
         elements("scope", [if restriction.is_some() { "Restricted" } else { "Public" }]),
         elements("restriction", restriction),
         elements("code", alert.handling.iter().map(|handling| handling.as_str())),
+        elements("code", [publication.origin().mark()]),
         elements("note", alert.timeline.last().map(|entry| &entry.text)),
         elements("references", (!earlier.is_empty()).then(|| earlier.join(" "))),
         elements("incidents", &alert.serial),
@@ -106,7 +108,13 @@ fn info(publication: Publication<'_>, lang: Option<&str>, title: &str, body: Opt
         _ => alert.actions.iter().map(response).collect(),
     };
     let urgency = if publication.has_ended() { Some("past") } else { alert.urgency.map(|word| word.as_str()) };
-    let area = elements("areaDesc", [alert.countries.join(", ")]) + &pairs("geocode", "ISO 3166-1", &alert.countries);
+    // CAP unites the areas of a block, so listing a country would extend a local warning to all of it.
+    let has_subdivision =
+        |country: &String| alert.areas.iter().flat_map(|area| &area.codes).any(|code| code.starts_with(country));
+    let has_shape = alert.areas.iter().any(|area| !area.polygons.is_empty() || !area.circles.is_empty());
+    let countries =
+        Vec::from_iter(alert.countries.iter().filter(|country| !has_shape && !has_subdivision(country)).cloned());
+    let area = elements("areaDesc", [countries.join(", ")]) + &pairs("geocode", "ISO 3166-1", &countries);
     let parts = [
         elements("language", lang),
         elements("category", categories),
@@ -128,9 +136,20 @@ fn info(publication: Publication<'_>, lang: Option<&str>, title: &str, body: Opt
         pairs("parameter", "vulnerability", &alert.vulnerabilities),
         pairs("parameter", "confidence", alert.confidence.map(|percent| percent.to_string())),
         pairs("parameter", "indicators", [alert.indicators_total.to_string()]),
-        if alert.countries.is_empty() { String::new() } else { format!("<area>\n{area}</area>\n") },
+        alert.areas.iter().map(area_block).collect(),
+        if countries.is_empty() { String::new() } else { format!("<area>\n{area}</area>\n") },
     ];
     format!("<info>\n{}</info>\n", parts.concat())
+}
+
+fn area_block(area: &Area) -> String {
+    let parts = [
+        elements("areaDesc", [&area.description]),
+        elements("polygon", &area.polygons),
+        elements("circle", &area.circles),
+        pairs("geocode", "ISO 3166-2", &area.codes),
+    ];
+    format!("<area>\n{}</area>\n", parts.concat())
 }
 
 /// Returns the Atom entry for an alert, which links to `<directory>/<identifier>.xml`.

@@ -56,7 +56,7 @@ json!({"date": at, "number": number.to_string(), "summary": if number == 1 { "Is
             "publisher": {"category": "coordinator", "name": publisher.name_of(alert.owner), "namespace": namespace},
             "references": Vec::from_iter(references),
             "tracking": {
-                "id": alert.id, "aliases": [alert.serial], "status": "final",
+                "id": alert.id, "aliases": [alert.serial, publication.origin().mark()], "status": "final",
                 "version": history.revisions.len().to_string(), "revision_history": Vec::from_iter(revisions),
                 "initial_release_date": history.revisions.first(), "current_release_date": history.last_revision(),
             },

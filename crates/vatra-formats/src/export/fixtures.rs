@@ -29,7 +29,15 @@ impl Fixture {
         let members = [("UA", "CERT-UA"), ("PL", "CERT Polska")];
         let members = members.map(|(code, name)| (code.parse().unwrap(), name.to_owned())).into();
         let alert = serde_json::from_str(include_str!("fixtures/alert.json")).unwrap();
-        Fixture { alert, history, publisher: Publisher { sender: "ua-1.example".to_owned(), members } }
+        Fixture {
+            alert,
+            history,
+            publisher: Publisher {
+                sender: "ua-1.example".to_owned(),
+                members,
+                federation: "0123456789abcdef".to_owned(),
+            },
+        }
     }
 
     /// Returns the same alert after a third revision that cancels it.

@@ -33,6 +33,7 @@ fn tags(publication: Publication<'_>) -> Vec<String> {
     let mut tags = vec![
         format!("tlp:{}", alert.tlp),
         vatra_tag("kind", alert.kind.as_str()),
+        publication.origin().mark(),
         vatra_tag("severity", alert.severity.as_str()),
         vatra_tag("status", publication.status()),
     ];
@@ -66,7 +67,7 @@ pub fn event(publication: Publication<'_>) -> Value {
     ));
     // MISP does not pull an event that has neither attributes nor a report.
     event["EventReport"] = json!([{
-        "uuid": publication.uuid("body", "").to_string(), "name": "Alert", "content": text.join("\n\n"),
+        "uuid": publication.uuid("body", "").to_string(), "name": publication.origin().report_name(), "content": text.join("\n\n"),
         "timestamp": event["timestamp"],
     }]);
     event["uuid"] = record_uuid(alert.id).to_string().into();

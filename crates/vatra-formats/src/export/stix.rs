@@ -205,6 +205,7 @@ fn report(publication: Publication<'_>, refs: Vec<Value>, context: &[&Indicator]
         format!("tlp:{}", alert.tlp),
         format!("severity:{}", alert.severity),
         format!("vatra:kind={}", alert.kind),
+        publication.origin().mark(),
     ];
     labels.extend(alert.sectors.iter().map(|sector| format!("sector:{sector}")).chain(classification(alert)));
     let mut references =

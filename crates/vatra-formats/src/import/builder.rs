@@ -8,19 +8,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use vatra_model::draft::AlertDraft;
 use vatra_model::limits::EXTERNAL_ID_BYTES_MAX;
 use vatra_model::schema::alert_elements::{Element, Indicator, Keyed, Reference, TimelineEntry, Translation};
+use vatra_model::schema::area::Area;
 use vatra_model::schema::enums::{Action, AlertKind, Certainty, Handling, Sector, Severity, Tlp, Urgency};
 use vatra_model::schema::{INDICATORS_TOTAL_MAX, LINE_CHARS_MAX, check};
 use vatra_model::{Class, MemberCode, WallMs};
 
 use crate::import::text::{self, push_paragraph};
 use crate::import::{ImportDefaults, ImportProblem, patterns};
+use crate::origin::Origin;
 
 /// Maximum size of an imported body including its closing notes, in bytes. The whole change is limited to 64 KiB.
-const BODY_BYTES_MAX: usize = 28 * 1024;
+pub(super) const BODY_BYTES_MAX: usize = 28 * 1024;
 /// Size in bytes at which no further closing notes are accepted.
 const NOTES_BYTES_MAX: usize = 4 * 1024;
 /// Maximum size of an imported instruction, in bytes.
-const INSTRUCTION_BYTES_MAX: usize = 8 * 1024;
+pub(super) const INSTRUCTION_BYTES_MAX: usize = 8 * 1024;
 /// Maximum total size of the remarks on indicators, in bytes.
 const REMARKS_BYTES_MAX: usize = 8 * 1024;
 /// Maximum length of one remark, in characters.
@@ -37,6 +39,7 @@ const INVALID_LISTED_MAX: usize = 100;
 const REFERENCES_MAX: usize = 30;
 const VULNERABILITIES_MAX: usize = 100;
 const CLASSIFICATION_MAX: usize = 25;
+const ORIGINS_MAX: usize = 4;
 const COUNTRIES_MAX: usize = 20;
 const TIMELINE_MAX: usize = 20;
 const TRANSLATIONS_MAX: usize = 4;
@@ -50,6 +53,8 @@ pub(crate) struct DraftBuilder {
     tlp: Tlp,
     title: String,
     pub(crate) severity: Severity,
+    /// Class that applies unless the operator specifies one.
+    pub(crate) class: Class,
     pub(crate) body: String,
     pub(crate) instruction: String,
     pub(crate) lang: Option<String>,
@@ -63,6 +68,7 @@ pub(crate) struct DraftBuilder {
     pub(crate) handling: BTreeSet<Handling>,
     pub(crate) actions: BTreeSet<Action>,
     countries: BTreeSet<String>,
+    pub(crate) areas: Vec<Area>,
     classification: BTreeSet<String>,
     references: BTreeMap<String, Reference>,
     vulnerabilities: BTreeSet<String>,
@@ -74,6 +80,8 @@ pub(crate) struct DraftBuilder {
     translations: BTreeMap<String, Translation>,
     /// Whether the source supplied only part of the item.
     pub(crate) is_partial: bool,
+    /// Whether the federation has exported the item, so that the draft must not create another alert.
+    pub(crate) is_update_only: bool,
     /// Latest modification time of any source object that belongs to the item.
     pub(crate) modified: Option<WallMs>,
     /// The source's comments on individual indicators, formatted as list items.
@@ -96,6 +104,7 @@ impl DraftBuilder {
             kind,
             tlp,
             severity,
+            class: Class::Bulk,
             title: String::new(),
             body: String::new(),
             instruction: String::new(),
@@ -110,6 +119,7 @@ impl DraftBuilder {
             handling: BTreeSet::new(),
             actions: BTreeSet::new(),
             countries: BTreeSet::new(),
+            areas: Vec::new(),
             classification: BTreeSet::new(),
             references: BTreeMap::new(),
             vulnerabilities: BTreeSet::new(),
@@ -119,6 +129,7 @@ impl DraftBuilder {
             timeline: BTreeMap::new(),
             translations: BTreeMap::new(),
             is_partial: false,
+            is_update_only: false,
             modified: None,
             remarks: BTreeSet::new(),
             notes: String::new(),
@@ -304,6 +315,7 @@ impl DraftBuilder {
         let mut draft = self.shrink_to_fit(defaults)?;
         draft.indicators = indicators;
         draft.source_partial = self.is_partial;
+        draft.update_only = self.is_update_only;
         draft.source_modified = self.modified;
         Ok(draft)
     }
@@ -353,7 +365,10 @@ impl DraftBuilder {
     fn truncate_lists(&mut self) {
         let total = self.classification.len();
         self.classification.retain(|code| check::classification("", code).is_ok());
-        drop(split_off_excess(&mut self.classification, CLASSIFICATION_MAX));
+        // The marks of other federations are exported again, so that they too recognise the alert when it returns.
+        let excess = split_off_excess(&mut self.classification, CLASSIFICATION_MAX);
+        let origins = excess.into_iter().filter(|code| Origin::from_mark(code).is_some());
+        self.classification.extend(origins.take(ORIGINS_MAX));
         self.add_count_note(total - self.classification.len(), "labels of the source were left out.");
         let more = split_off_excess(&mut self.countries, COUNTRIES_MAX);
         self.note_overflow("Countries", more);
@@ -386,8 +401,8 @@ impl DraftBuilder {
         self.add_note(&format!("{list_name} beyond those listed: {}{more}.", names.join(", ")));
     }
 
-    /// Builds the draft, halving first the body and then the references until everything except the indicators fits
-    /// into one `Create` change.
+    /// Builds the draft, halving the body, the references and then the areas until everything except the indicators
+    /// fits into one `Create` change.
     fn shrink_to_fit(&mut self, defaults: &ImportDefaults) -> Result<AlertDraft, ImportProblem> {
         let mut body_bytes_max = BODY_BYTES_MAX;
         let mut draft = self.without_body(defaults);
@@ -402,6 +417,10 @@ impl DraftBuilder {
                     let dropped = draft.references.split_off(draft.references.len() / 2).len();
                     self.add_count_note(dropped, "references were not imported.");
                 }
+                Err(_) if !draft.areas.is_empty() => {
+                    let dropped = draft.areas.split_off(draft.areas.len() / 2).len();
+                    self.add_count_note(dropped, "more areas are affected; see the source.");
+                }
                 Err(error) => return Err(ImportProblem::new(error.field, error.problem)),
             }
         }
@@ -415,7 +434,7 @@ impl DraftBuilder {
         };
         let instruction = text::truncate(self.instruction.clone(), INSTRUCTION_BYTES_MAX);
         AlertDraft {
-            class: Some(defaults.class.unwrap_or(Class::Bulk)),
+            class: Some(defaults.class.unwrap_or(self.class)),
             instruction: (!instruction.is_empty()).then_some(instruction),
             lang: self.lang.clone().filter(|tag| check::language("", tag).is_ok()),
             translations: self.translations.clone(),
@@ -426,6 +445,7 @@ impl DraftBuilder {
             onset: self.onset,
             expires: self.expires,
             countries: self.countries.iter().cloned().collect(),
+            areas: self.areas.clone(),
             classification: self.classification.iter().cloned().collect(),
             handling: self.handling.iter().copied().collect(),
             references: self.references.values().cloned().collect(),

@@ -4,6 +4,7 @@
 //! - Its vulnerabilities become the alert's vulnerabilities, and their weaknesses become `cwe:` classification codes.
 //! - The severity is the higher of the publisher's stated severity and the one implied by the highest CVSS score.
 //! - The body contains the notes, a description of each vulnerability, and the affected and fixed products.
+//! - A statement that no product is affected (VEX) says so in its title, and has the severity `minor`.
 //! - Remediations become the instruction, and the revision history becomes the timeline.
 //!
 //! A withdrawn document withdraws the alert. `distribution` can be more restrictive than its TLP label: a sharing group
@@ -23,7 +24,10 @@ use crate::import::builder::DraftBuilder;
 use crate::import::json::{Fields, Items};
 use crate::import::label::{self, Label};
 use crate::import::text::{push_paragraph, single_line};
-use crate::import::{FormatReader, ImportDefaults, ImportProblem, Imported, ImportedItem, ItemLocation, sectors};
+use crate::import::{
+    FormatReader, ImportDefaults, ImportProblem, Imported, ImportedItem, ItemLocation, OWN_ALERT, count, sectors,
+};
+use crate::origin;
 
 /// ID of the CSAF 2.1 sharing group that denotes the public.
 const PUBLIC_GROUP: &str = "ffffffff-ffff-ffff-ffff-ffffffffffff";
@@ -51,11 +55,17 @@ pub(crate) struct Reader<'a> {
 
 impl FormatReader for Reader<'_> {
     fn next_item(&mut self, skipped: &mut BTreeMap<String, usize>) -> Option<Imported> {
-        let Some((index, item)) = self.documents.next() else { return self.trailing_problem.take() };
-        let location = ItemLocation::Item(index + 1);
-        let advisory = match Fields::read(item).and_then(Advisory::new) {
-            Ok(advisory) => advisory,
-            Err(problem) => return Some(Imported::rejected(location, problem)),
+        let (location, advisory) = loop {
+            let Some((index, item)) = self.documents.next() else { return self.trailing_problem.take() };
+            let location = ItemLocation::Item(index + 1);
+            let advisory = match Fields::read(item).and_then(Advisory::new) {
+                Ok(advisory) => advisory,
+                Err(problem) => return Some(Imported::rejected(location, problem)),
+            };
+            if !origin::is_own(&advisory.tracking.texts("aliases"), self.defaults.federation.as_deref()) {
+                break (location, advisory);
+            }
+            count(skipped, OWN_ALERT, 1);
         };
         let (external_id, source_modified) = (advisory.external_id.clone(), advisory.released());
         if let Some(reason) = advisory.withdrawal_reason() {
@@ -151,7 +161,15 @@ impl<'a> Advisory<'a> {
         let mut builder = DraftBuilder::new(&self.external_id, kind, self.stated_severity(), decision.tlp);
         let title = self.document.text("title").unwrap_or_else(|| "Advisory without a title".into());
         let id = self.tracking.text("id").unwrap_or_default();
-        builder.set_title(&if title.contains(&*id) { title.into_owned() } else { format!("{id}: {title}") });
+        let title = if title.contains(&*id) { title.into_owned() } else { format!("{id}: {title}") };
+        let is_unaffected = !vulnerabilities.is_empty() && vulnerabilities.iter().all(vulnerabilities::affects_nothing);
+        builder.set_title(&if is_unaffected { format!("Not affected: {title}") } else { title });
+        if is_unaffected {
+            builder.severity = Severity::Minor;
+        }
+        for alias in self.tracking.texts("aliases").iter().filter(|alias| alias.starts_with(origin::PREFIX)) {
+            builder.add_classification(alias);
+        }
         if let Some(note) = &decision.note {
             builder.add_note(note);
         }
@@ -181,13 +199,13 @@ impl<'a> Advisory<'a> {
         }
     }
 
-    /// Maps `aggregate_severity` to a severity, recognising the terms used by Red Hat, Microsoft, Cisco and others.
+    /// Maps `aggregate_severity` to a severity, recognising the terms used by Red Hat, Microsoft, CERT-Bund and others.
     fn stated_severity(&self) -> Severity {
         let word = self.document.object("aggregate_severity").text("text").unwrap_or_default().to_ascii_lowercase();
         match word.as_str() {
-            "critical" | "important" | "high" => Severity::Severe,
-            "moderate" | "medium" => Severity::Moderate,
-            "low" => Severity::Minor,
+            "critical" | "important" | "high" | "kritisch" | "sehr hoch" | "hoch" => Severity::Severe,
+            "moderate" | "medium" | "mittel" => Severity::Moderate,
+            "low" | "niedrig" => Severity::Minor,
             other => Severity::find(other).unwrap_or(Severity::Unknown),
         }
     }

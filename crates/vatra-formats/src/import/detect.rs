@@ -1,6 +1,6 @@
 //! Format detection from the first bytes and the name of a file.
 
-use crate::import::{Format, list};
+use crate::import::{Format, cap, list};
 
 /// Number of leading bytes that [`detect`] inspects.
 pub const DETECT_HEAD_BYTES: usize = 64 * 1024;
@@ -23,6 +23,9 @@ pub fn detect(head: &[u8], name: &str) -> Option<Format> {
     }
     if lower.ends_with(".csv") || lower.ends_with(".tsv") {
         return Some(Format::Csv);
+    }
+    if cap::is_cap(head) {
+        return Some(Format::Cap);
     }
     let Some(outline) = Outline::scan(head) else { return list::detect(&String::from_utf8_lossy(head)) };
     let has = |key: &str| outline.keys.iter().any(|(candidate, _)| candidate == key);

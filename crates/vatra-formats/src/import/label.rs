@@ -17,8 +17,8 @@ const REMEDY_UNLABELLED: &str = "specify the recipients with --to, or use --unla
          all members";
 const REMEDY_TOO_STRICT: &str = "specify the recipients with --to, or use --relabel-tlp clear|green if the source agrees to sharing with all \
      members";
-const REMEDY_UNKNOWN_MARKING: &str =
-    "ask the source what the marking allows; if you may share the item, use --relabel-tlp clear|green";
+const REMEDY_UNKNOWN_MARKING: &str = "ask the source what the marking allows; if you may share the item, name the marking with --accept-marking, or use \
+     --relabel-tlp clear|green";
 
 /// The sharing restrictions that the source places on an item.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -74,6 +74,12 @@ impl Label {
         self.tlp = self.tlp.max(other.tlp);
         self.is_restricted |= other.is_restricted;
         self.unknown.extend(other.unknown);
+    }
+
+    /// Removes the unrecognised markings that the operator accepts.
+    pub(crate) fn without_accepted(mut self, defaults: &ImportDefaults) -> Label {
+        self.unknown.retain(|name| !defaults.accepted_markings.contains(name));
+        self
     }
 
     /// Returns the TLP label under which the item must be handled, or `None` if the item has no restrictions or label.

@@ -19,6 +19,7 @@
 
 mod attributes;
 mod entries;
+mod returned;
 mod tags;
 
 use std::collections::BTreeMap;
@@ -34,7 +35,9 @@ use crate::import::misp::attributes::EventTopic;
 use crate::import::misp::entries::{Entry, Event};
 use crate::import::misp::tags::Tags;
 use crate::import::text::{excerpt, push_paragraph};
-use crate::import::{FormatReader, ImportDefaults, ImportProblem, Imported, ItemLocation, ProblemCause};
+use crate::import::{
+    FormatReader, ImportDefaults, ImportProblem, Imported, ItemLocation, OWN_ALERT, ProblemCause, count,
+};
 
 /// Key under which local tags are counted in [`crate::Importer::skipped`].
 const LOCAL_TAG: &str = "local tag";
@@ -57,8 +60,14 @@ pub(crate) struct Reader<'a> {
 
 impl FormatReader for Reader<'_> {
     fn next_item(&mut self, skipped: &mut BTreeMap<String, usize>) -> Option<Imported> {
-        let Some((location, entry)) = self.entries.next() else { return self.trailing_problem.take() };
-        Some(match entry.into_event().and_then(|event| Ok((event_id(&event)?, event))) {
+        let (location, event) = loop {
+            let Some((location, entry)) = self.entries.next() else { return self.trailing_problem.take() };
+            match entry.into_event().map(|event| returned::without_own_content(event, self.defaults)).transpose() {
+                Some(event) => break (location, event),
+                None => count(skipped, OWN_ALERT, 1),
+            }
+        };
+        Some(match event.and_then(|event| Ok((event_id(&event)?, event))) {
             Ok((external_id, event)) if !self.defaults.include_unpublished && event.is_unpublished() => {
                 let problem = ImportProblem::new("published", "the event has not been published at its source")
                     .caused_by(ProblemCause::Unpublished)
@@ -109,7 +118,7 @@ fn build(
         let detail = format!("the event belongs to an exercise: {}", excerpt(exercise));
         return Err(ImportProblem::new("Tag", detail).caused_by(ProblemCause::Exercise));
     }
-    let mut label = tags.label.clone();
+    let mut label = tags.label.clone().without_accepted(defaults);
     label.is_restricted |= has_restricted_distribution(&event.fields);
     // These restrictions apply to the whole event, but an open label among them does not permit sharing it.
     let mut minimum = attributes::record_label(&event.attributes);
@@ -131,19 +140,23 @@ fn build(
     builder.raise_tlp(open_minimum.unwrap_or(decision.tlp));
     count(skipped, LOCAL_TAG, Tags::parse(&event.fields).local.len());
     let uuid = event.fields.text("uuid").unwrap_or_default().to_ascii_lowercase();
-    builder
-        .set_title(&event.fields.text("info").map_or_else(|| format!("MISP event {uuid}"), |info| info.into_owned()));
+    let title = event.fields.text("info").unwrap_or_else(|| format!("MISP event {uuid}").into());
+    builder.set_title(if event.is_returned { returned::without_status(&title) } else { &title });
     if let Some(note) = &decision.note {
         builder.add_note(note);
     }
-    builder.is_partial = event.is_selection;
+    builder.is_partial = event.is_partial();
+    builder.is_update_only = event.is_returned;
     builder.confidence = tags.confidence;
     builder.sectors.clone_from(&tags.sectors);
     builder.handling.clone_from(&tags.handling);
     for code in &tags.classification {
         builder.add_classification(code);
     }
-    builder.effective = event.fields.time("publish_timestamp").or_else(|| event.fields.time("timestamp"));
+    // Each pull of our feed sets these times, so importing them would cause another revision and another pull.
+    if !event.is_returned {
+        builder.effective = event.fields.time("publish_timestamp").or_else(|| event.fields.time("timestamp"));
+    }
     builder.onset = event.fields.time("date");
     add_reports(&mut builder, event, defaults, skipped);
     add_analyst_notes(&mut builder, event, defaults, skipped);
@@ -176,10 +189,10 @@ fn add_reports(
             unreadable += 1;
             continue;
         };
-        if report.is_true("deleted") {
+        if report.is_true("deleted") || (event.is_returned && returned::is_own_report(&report, defaults)) {
             continue;
         }
-        if !admit(builder, &part_label(&report, skipped), defaults) {
+        if !admit(builder, &part_label(&report, defaults, skipped), defaults) {
             restricted += 1;
             continue;
         }
@@ -210,7 +223,7 @@ fn add_analyst_notes(
     let mut omitted = 0;
     for (text, remark) in notes.chain(opinions) {
         match remark.time("created").or_else(|| remark.time("modified")) {
-            Some(at) if admit(builder, &part_label(&remark, skipped), defaults) => {
+            Some(at) if admit(builder, &part_label(&remark, defaults, skipped), defaults) => {
                 builder.add_timeline_entry(at, remark.text("authors").as_deref(), &text);
             }
             _ => omitted += 1,
@@ -240,17 +253,11 @@ fn earlier(a: Option<WallMs>, b: Option<WallMs>) -> Option<WallMs> {
     a.into_iter().chain(b).min()
 }
 
-/// Adds `number` to the count of skipped objects of type `kind`.
-fn count(skipped: &mut BTreeMap<String, usize>, kind: &str, number: usize) {
-    if number > 0 {
-        *skipped.entry(kind.to_owned()).or_default() += number;
-    }
-}
-
 /// Returns the restrictions of a part of an event, derived from its tags, distribution and comment. Counts the part's
 /// local tags in `skipped`.
-fn part_label(part: &Fields<'_>, skipped: &mut BTreeMap<String, usize>) -> Label {
-    let Tags { mut label, local_label, local, .. } = Tags::parse(part);
+fn part_label(part: &Fields<'_>, defaults: &ImportDefaults, skipped: &mut BTreeMap<String, usize>) -> Label {
+    let Tags { label, local_label, local, .. } = Tags::parse(part);
+    let mut label = label.without_accepted(defaults);
     count(skipped, LOCAL_TAG, local.len());
     label.merge(local_label);
     label.merge(Label::from_tlp_properties(part));

@@ -39,7 +39,7 @@ use crate::import::stix::contents::PartCollector;
 use crate::import::stix::loose::Root;
 use crate::import::text::{excerpt, push_paragraph, single_line};
 use crate::import::{
-    FormatReader, ImportDefaults, ImportProblem, Imported, ItemLocation, ProblemCause, label, sectors,
+    FormatReader, ImportDefaults, ImportProblem, Imported, ItemLocation, OWN_ALERT, ProblemCause, count, label, sectors,
 };
 
 /// Maximum length of a title derived from a description, in characters.
@@ -57,7 +57,9 @@ pub(crate) fn read<'a>(bytes: &'a [u8], defaults: &'a ImportDefaults) -> Box<dyn
         return reject(ImportProblem::new("spec_version", detail));
     }
     let (bundle, unreadable) = Bundle::new(&document.items, defaults);
-    let alerts = loose::roots(&bundle, document.head("id"));
+    let (exported, alerts): (Vec<usize>, Vec<usize>) =
+        bundle.alerts().into_iter().partition(|index| bundle.objects[*index].is_exported);
+    let alerts = loose::roots(&bundle, &alerts, document.head("id"));
     let to_rejected = |(item_number, problem)| Imported::rejected(ItemLocation::Item(item_number), problem);
     let unreadable: Vec<Imported> = unreadable.into_iter().map(to_rejected).collect();
     let has_more_pages = document.head("more") == Some("true");
@@ -65,9 +67,11 @@ pub(crate) fn read<'a>(bytes: &'a [u8], defaults: &'a ImportDefaults) -> Box<dyn
         bundle,
         unreadable: unreadable.into_iter(),
         alerts: alerts.into_iter(),
+        exported,
         consumed: BTreeSet::new(),
         is_counted: false,
         has_more_pages,
+        is_page: document.head("id").is_none(),
         defaults,
     })
 }
@@ -77,12 +81,16 @@ struct Reader<'a> {
     bundle: Bundle<'a>,
     unreadable: std::vec::IntoIter<Imported>,
     alerts: std::vec::IntoIter<Root>,
+    /// Objects that would become alerts if they did not come from an export.
+    exported: Vec<usize>,
     /// Objects that were included in an alert or rejected together with one.
     consumed: BTreeSet<usize>,
     /// Whether the skipped objects have been counted.
     is_counted: bool,
     /// Whether the TAXII envelope indicates further pages.
     has_more_pages: bool,
+    /// Whether the file is not a bundle, and so may hold only the objects that have changed.
+    is_page: bool,
     defaults: &'a ImportDefaults,
 }
 
@@ -93,6 +101,7 @@ impl FormatReader for Reader<'_> {
         }
         let Some(root) = self.alerts.next() else {
             if !std::mem::replace(&mut self.is_counted, true) {
+                self.count_exported(skipped);
                 self.count_skipped(skipped);
             }
             return None;
@@ -169,10 +178,27 @@ impl Reader<'_> {
             _ => {}
         }
         let mut contents = PartCollector::new(&self.bundle, self.defaults, &mut builder);
+        // Only a container lists its parts. The relationships of any other object may be in another file.
+        let is_open_ended = !self.bundle.objects[index].is_container && kind != "indicator";
+        contents.is_partial = is_open_ended && (self.is_page || self.bundle.related(index).is_empty());
         contents.collect(index, &object)?;
         self.consumed.extend(contents.consumed);
+        for marking in marking::ids(&object).iter().filter(|id| self.defaults.accepted_markings.contains(id)) {
+            builder.add_note(&format!("Its importer accepted the marking {marking}."));
+        }
         builder.add_note(&format!("Imported from STIX {id}."));
         Ok(builder)
+    }
+
+    /// Counts the reports of the importing federation, and marks their parts as consumed.
+    fn count_exported(&mut self, skipped: &mut BTreeMap<String, usize>) {
+        for &index in self.exported.iter().filter(|index| self.bundle.objects[**index].is_container) {
+            count(skipped, OWN_ALERT, 1);
+            let Ok(report) = self.bundle.read(index) else { continue };
+            let refs = ["object_refs", "created_by_ref"].into_iter().flat_map(|key| report.texts(key));
+            self.consumed.extend(refs.filter_map(|id| self.bundle.find(&id)).chain([index]));
+            self.consumed.extend(self.bundle.annotations(index));
+        }
     }
 
     /// Counts, by type, the objects that no alert includes.

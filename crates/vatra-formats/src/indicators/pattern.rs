@@ -62,6 +62,31 @@ pub(crate) fn parse(text: &str) -> Pattern<'_> {
     pattern
 }
 
+/// Returns the indicator type and value for a conjunction that describes one file by its name, size and hashes.
+///
+/// The result has the strongest hash, and the first name if there is one: `filename|sha256` or `sha256`. Returns `None`
+/// for a pattern with any other comparison, or with two different values of that hash.
+pub(crate) fn file_hash(text: &str) -> Option<(String, String)> {
+    let tokens = Vec::from_iter(tokens(text).filter(|token| !matches!(*token, "[" | "]" | "(" | ")")));
+    let is_property = |path: &str| matches!(path, "file:name" | "file:size") || path.starts_with("file:hashes.");
+    let mut comparisons = tokens.split(|token| matches!(*token, "AND" | "OR"));
+    if !tokens.contains(&"AND") || !comparisons.all(|tokens| matches!(tokens, [path, "=", _] if is_property(path))) {
+        return None;
+    }
+    let values = Vec::from_iter(parse(text).equalities.iter().filter_map(Equality::observable));
+    let hashes = || values.iter().filter(|value| matches!(value, Observable::Hash(..)));
+    let strongest = ["sha256", "sha512", "sha1", "md5"]
+        .into_iter()
+        .find_map(|algorithm| hashes().find(|hash| hash.type_name() == algorithm))?;
+    if hashes().any(|hash| hash.type_name() == strongest.type_name() && hash != strongest) {
+        return None;
+    }
+    Some(match values.iter().find(|value| matches!(value, Observable::FileName(_))) {
+        Some(name) => (format!("filename|{}", strongest.type_name()), format!("{name}|{strongest}")),
+        None => (strongest.type_name().to_owned(), strongest.to_string()),
+    })
+}
+
 /// Splits a pattern into punctuation, operators and words. A word includes its quoted parts and list indexes.
 fn tokens(mut rest: &str) -> impl Iterator<Item = &str> {
     let is_operator = |byte: &u8| b"=!<>".contains(byte);

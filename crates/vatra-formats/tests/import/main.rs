@@ -1,6 +1,8 @@
 //! Import tests with the licensed extracts in `data`, partly invalid files and hostile input.
 
+mod cap;
 mod cases;
+mod conventions;
 mod csaf;
 mod hostile;
 mod kev;

@@ -189,15 +189,20 @@ fn restricted_and_revoked_parts_are_omitted_and_counted() {
         indicator(5, json!({"object_marking_refs": [GREEN_TLP1]})),
     ]));
     assert_eq!(drafts.len(), 1);
-    assert_eq!((drafts[0].tlp, drafts[0].indicators.len()), (Tlp::Green, 2));
+    assert_eq!((drafts[0].tlp, drafts[0].indicators.len()), (Tlp::Green, 3));
+    let revoked = &drafts[0].indicators[2];
+    assert_eq!((&revoked.iid, revoked.to_ids), (&refs[2], Some(false)), "omitting it would keep it in the alert");
     let body = drafts[0].body.as_deref().expect("has a body");
-    for part in [
-        "1 objects with a stricter label were left out.",
-        "1 objects were withdrawn by their source and left out.",
-        "1 objects that it refers to are not in the bundle.",
-    ] {
+    for part in ["1 objects with a stricter label were left out.", "1 objects that it refers to are not in the bundle."]
+    {
         assert!(body.contains(part), "{part:?} is not in {body:?}");
     }
+    let complete =
+        read(json!([object("report", 1, json!({"object_refs": [refs[2]]})), indicator(4, json!({"revoked": true}))]));
+    assert!(complete[0].indicators.is_empty());
+    assert!(
+        complete[0].body.iter().any(|body| body.contains("1 objects were withdrawn by their source and left out."))
+    );
 }
 
 #[test]

@@ -24,6 +24,7 @@ struct Statuses<'a> {
     affected: BTreeSet<Cow<'a, str>>,
     fixed: BTreeSet<Cow<'a, str>>,
     under_investigation: BTreeSet<Cow<'a, str>>,
+    not_affected: BTreeSet<Cow<'a, str>>,
 }
 
 /// Adds `vulnerabilities` to the draft, and raises its severity to match the highest CVSS score.
@@ -35,6 +36,10 @@ pub(super) fn read(builder: &mut DraftBuilder, vulnerabilities: &[Fields<'_>], p
     add_product_list(builder, "Affected products", &statuses.affected, products);
     add_product_list(builder, "Fixed in", &statuses.fixed, products);
     add_product_list(builder, "Under investigation", &statuses.under_investigation, products);
+    // The lists cover all vulnerabilities, so a product is unaffected only if no other list has it.
+    let others = [&statuses.affected, &statuses.fixed, &statuses.under_investigation];
+    let not_affected = statuses.not_affected.iter().filter(|id| others.iter().all(|other| !other.contains(*id)));
+    add_product_list(builder, "Not affected", &not_affected.cloned().collect(), products);
     let (mut highest, mut remedies) = (None, BTreeSet::new());
     for vulnerability in vulnerabilities {
         let (id, score) = (vulnerability_id(vulnerability), highest_score(vulnerability));
@@ -51,9 +56,16 @@ pub(super) fn read(builder: &mut DraftBuilder, vulnerabilities: &[Fields<'_>], p
         for reference in vulnerability.objects("references") {
             add_external_reference(builder, &reference);
         }
-        highest = highest.max(score);
+        highest = highest.max(score.filter(|_| !affects_nothing(vulnerability)));
     }
     builder.severity = highest.map_or(builder.severity, |score| builder.severity.max(severity(score)));
+}
+
+/// Returns whether the only status that a vulnerability gives to any product is "not affected".
+pub(super) fn affects_nothing(vulnerability: &Fields<'_>) -> bool {
+    let statuses = vulnerability.object("product_status");
+    !statuses.texts("known_not_affected").is_empty()
+        && statuses.iter().all(|(status, ids)| status == "known_not_affected" || texts(ids).is_empty())
 }
 
 /// Returns the vulnerability's CVE ID, or else its first other ID.
@@ -90,6 +102,10 @@ fn severity(score: u32) -> Severity {
 
 fn describe(builder: &mut DraftBuilder, vulnerability: &Fields<'_>, id: &str, score: Option<u32>) {
     let mut parts: Vec<String> = Vec::new();
+    parts.extend(affects_nothing(vulnerability).then(|| "The listed products are not affected.".to_owned()));
+    let flags = BTreeSet::from_iter(vulnerability.objects("flags").iter().filter_map(|flag| flag.text("label")));
+    parts
+        .extend(flags.iter().map(|flag| format!("Justification for unaffected products: {}.", flag.replace('_', " "))));
     parts.extend(score.map(|score| format!("CVSS {}.{}.", score / 10, score % 10)));
     parts.extend(vulnerability.text("title").filter(|title| title != id).map(|title| format!("{title}.")));
     parts.extend(vulnerability.objects("notes").iter().filter_map(|note| Some(note.text("text")?.into_owned())));
@@ -130,6 +146,7 @@ impl<'a> Statuses<'a> {
                 "known_affected" | "first_affected" | "last_affected" => &mut self.affected,
                 "fixed" | "first_fixed" | "recommended" => &mut self.fixed,
                 "under_investigation" => &mut self.under_investigation,
+                "known_not_affected" => &mut self.not_affected,
                 _ => continue,
             };
             list.extend(texts(ids));

@@ -8,14 +8,13 @@ use vatra_model::WallMs;
 use vatra_model::schema::alert_elements::{Indicator, Reference};
 use vatra_model::schema::enums::Handling;
 
-use crate::import::ImportDefaults;
 use crate::import::builder::{DraftBuilder, comment};
 use crate::import::json::{Fields, elements, parse_object, scalar};
 use crate::import::label::{self, Label};
 use crate::import::misp::entries::Event;
-use crate::import::misp::{admit, count, earlier, part_label};
-use crate::import::patterns;
+use crate::import::misp::{admit, earlier, part_label};
 use crate::import::text::{push_paragraph, single_line};
+use crate::import::{ImportDefaults, count, patterns};
 
 /// Attribute types whose value is free text.
 const TEXT_TYPES: &[&str] =
@@ -134,7 +133,7 @@ impl AttributeMapper<'_> {
             self.excess += attributes.len() + more;
             return;
         }
-        let mut label = part_label(&fields, self.skipped);
+        let mut label = part_label(&fields, self.defaults, self.skipped);
         label.merge(record_label(&attributes));
         let object = Object { name, label, fields };
         self.count_skipped_children(&object.fields);
@@ -165,11 +164,11 @@ impl AttributeMapper<'_> {
             self.unreadable += 1;
             return;
         };
-        let mut label = part_label(&attribute, self.skipped);
+        let mut label = part_label(&attribute, self.defaults, self.skipped);
         label.merge(match object {
             Some(object) => object.label.clone(),
             // An attribute in a search result embeds a summary of its object.
-            None => part_label(&attribute.object("Object"), self.skipped),
+            None => part_label(&attribute.object("Object"), self.defaults, self.skipped),
         });
         if !admit(self.builder, &label, self.defaults) {
             self.restricted += 1;
@@ -245,6 +244,7 @@ impl AttributeMapper<'_> {
     fn finish(self) -> EventTopic {
         let builder = self.builder;
         builder.onset = self.onset.or(builder.onset);
+        builder.is_partial |= self.excess > 0;
         let mut seen = BTreeSet::new();
         for text in self.texts.iter().filter(|text| seen.insert(*text)) {
             push_paragraph(&mut builder.body, text);

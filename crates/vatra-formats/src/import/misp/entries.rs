@@ -9,6 +9,7 @@ use vatra_model::WallMs;
 use crate::import::json::{Fields, elements, parse_object};
 use crate::import::misp::tags::Tags;
 use crate::import::{ImportProblem, ItemLocation};
+use crate::origin::Origin;
 
 /// Maximum number of nested wrappers that are unwrapped.
 const WRAPPERS_MAX: usize = 8;
@@ -40,6 +41,10 @@ pub(super) struct Event<'a> {
     pub(super) excess: usize,
     /// Whether this is a selection of search results and not the complete event.
     pub(super) is_selection: bool,
+    /// Whether MISP has merged an export of the importing federation into the event.
+    pub(super) is_returned: bool,
+    /// The origin marks that this export added.
+    pub(super) own_marks: Vec<String>,
 }
 
 /// Unwraps the items of a file and groups them into entries, in order of first appearance.
@@ -117,12 +122,26 @@ impl<'a> Entry<'a> {
                 let (attributes, more_attributes) = elements(fields.get("Attribute"));
                 let (objects, more_objects) = elements(fields.get("Object"));
                 let excess = more_attributes + more_objects;
-                Ok(Event { fields, attributes, objects, excess, is_selection: false })
+                Ok(Event {
+                    fields,
+                    attributes,
+                    objects,
+                    excess,
+                    is_selection: false,
+                    is_returned: false,
+                    own_marks: Vec::new(),
+                })
             }
             Entry::Selection(Selection { event, attributes, objects }) => match event.map(Fields::read).transpose()? {
-                Some(fields) if fields.get("uuid").is_some() => {
-                    Ok(Event { fields, attributes, objects, excess: 0, is_selection: true })
-                }
+                Some(fields) if fields.get("uuid").is_some() => Ok(Event {
+                    fields,
+                    attributes,
+                    objects,
+                    excess: 0,
+                    is_selection: true,
+                    is_returned: false,
+                    own_marks: Vec::new(),
+                }),
                 _ => {
                     let count = attributes.len() + objects.len();
                     let detail = format!("is missing: {count} attributes or objects do not identify their event");
@@ -143,7 +162,19 @@ impl Event<'_> {
                 tags.add_inherited(&part);
             }
         }
+        if self.is_returned {
+            let is_foreign = |tag: &String| Origin::from_mark(tag).is_some() && !self.own_marks.contains(tag);
+            tags.classification.retain(|tag| !tag.starts_with("vatra:") || is_foreign(tag));
+        }
         tags
+    }
+
+    /// Returns whether the event may have content that the file omits. MISP's index and its searches for metadata
+    /// return events without their attributes.
+    pub(super) fn is_partial(&self) -> bool {
+        let is_omitted = self.fields.get("Attribute").is_none()
+            || self.fields.number("attribute_count").is_some_and(|count| count > 0);
+        self.is_selection || (self.attributes.is_empty() && self.objects.is_empty() && is_omitted)
     }
 
     /// Returns whether the export says that the event is not published. Feeds and search results often do not say.

@@ -147,6 +147,8 @@ fn read_tags<'a>(part: &Fields<'a>) -> Vec<Tag<'a>> {
             let fields = parse_object(tag).unwrap_or_default();
             let wrapped = fields.object("Tag");
             let name = fields.text("name").or_else(|| wrapped.text("name")).or_else(|| scalar(tag));
+            // A feed repeats an earlier tag as deleted, so that MISP removes it. A TLP label applies regardless.
+            let name = name.filter(|name| !fields.is_true("deleted") || tlp(name).is_some());
             let is_local = is_local(&fields) || is_local(&wrapped);
             tags.extend(name.map(|name| Tag { name, is_local, is_inherited: fields.is_true("inherited") }));
         }

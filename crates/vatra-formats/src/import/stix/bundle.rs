@@ -15,6 +15,7 @@ use crate::import::stix::marking::{self, Meaning};
 use crate::import::stix::observables;
 use crate::import::timestamps;
 use crate::import::{ImportDefaults, ImportProblem};
+use crate::origin::{self, Origin};
 
 /// Types that become separate alerts if no container references them.
 const STANDALONE_TYPES: &[&str] = &["incident", "campaign", "vulnerability", "indicator"];
@@ -37,6 +38,8 @@ const NON_CONTAINER_TYPES: &[&str] = &["malware-analysis", "observed-data", "rel
 const REF_SUFFIXES: &[&str] = &["_ref", "_refs"];
 /// Properties that have such a suffix but are not embedded references to observables.
 const NOT_EMBEDDED: &[&str] = &["created_by_ref", "object_marking_refs", "object_refs"];
+/// ID of the extension that the objects exported by Vatra carry.
+const VATRA_EXTENSION: &str = "extension-definition--7b0f6c1e-52d4-4a9b-9c37-e18a4d65f2b0";
 /// Maximum size of one object, in bytes. A report that references 20,000 indicators exceeds 1 MiB.
 const OBJECT_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Maximum number of nested bundles that are unwrapped.
@@ -82,6 +85,9 @@ pub(super) struct Object<'a> {
     modified: Option<(WallMs, Cow<'a, str>)>,
     pub(super) is_container: bool,
     pub(super) is_revoked: bool,
+    /// Whether the object is a report of the importing federation, or a part of any report that Vatra exported. Such
+    /// an object never becomes an alert.
+    pub(super) is_exported: bool,
 }
 
 /// The other endpoint of a relationship.
@@ -182,8 +188,12 @@ impl<'a> Bundle<'a> {
             self.embedded.extend(refs.map(|id| (index, id)));
         }
         let is_revoked = fields.is_true("revoked");
+        let labels = fields.texts("labels");
+        let has_origin = labels.iter().any(|label| Origin::from_mark(label).is_some());
+        let is_exported = origin::is_own(&labels, self.defaults.federation.as_deref())
+            || (!has_origin && fields.object("extensions").get(VATRA_EXTENSION).is_some());
         let item_number = self.next_item_number(unreadable);
-        self.objects.push(Object { raw, item_number, id, kind, modified, is_container, is_revoked });
+        self.objects.push(Object { raw, item_number, id, kind, modified, is_container, is_revoked, is_exported });
     }
 
     /// Returns the item number of the object that is being added.
@@ -356,6 +366,7 @@ impl<'a> Bundle<'a> {
             for meaning in self.meanings(&id) {
                 match meaning {
                     Meaning::Tlp(tlp) => label.merge(Label::from_tlp(Some(tlp))),
+                    Meaning::Unknown if self.defaults.accepted_markings.contains(&id) => {}
                     Meaning::Unknown => drop(label.unknown.insert(id.clone())),
                     Meaning::Handling(_) | Meaning::Statement => {}
                 }

@@ -12,6 +12,7 @@ use crate::import::stix::bundle::{ANNOTATION_TYPES, Bundle, Object};
 use crate::import::stix::observables;
 use crate::import::text::{push_paragraph, single_line};
 use crate::import::{ImportDefaults, ImportProblem, patterns, sectors, timestamps};
+use crate::indicators::pattern::file_hash;
 
 /// Maximum number of objects in one alert.
 const OBJECTS_MAX: usize = 50_000;
@@ -34,6 +35,8 @@ pub(super) struct PartCollector<'c, 'a> {
     builder: &'c mut DraftBuilder,
     /// Objects that the alert includes or reports as omitted.
     pub(super) consumed: BTreeSet<usize>,
+    /// Whether the file may omit parts, even if no reference is unresolved.
+    pub(super) is_partial: bool,
     queue: VecDeque<usize>,
     /// The root object, or `None` for a group of loose indicators.
     root: Option<&'c Object<'a>>,
@@ -55,6 +58,7 @@ impl<'c, 'a> PartCollector<'c, 'a> {
             defaults,
             builder,
             consumed: BTreeSet::new(),
+            is_partial: false,
             queue: VecDeque::new(),
             root: None,
             author: None,
@@ -116,7 +120,7 @@ impl<'c, 'a> PartCollector<'c, 'a> {
                 self.visit(part)?;
             }
         }
-        self.builder.is_partial = self.missing > 0;
+        self.builder.is_partial = self.is_partial || self.missing > 0;
         self.builder.modified = self.consumed.iter().filter_map(|part| self.bundle.modified(*part)).max();
         self.finish();
         Ok(())
@@ -132,7 +136,9 @@ impl<'c, 'a> PartCollector<'c, 'a> {
     }
 
     fn visit(&mut self, index: usize) -> Result<(), ImportProblem> {
-        if self.bundle.objects[index].is_revoked {
+        let object = &self.bundle.objects[index];
+        // A partial draft cannot remove an indicator by omitting it, so it turns a revoked one into context.
+        if object.is_revoked && !(object.kind == "indicator" && (self.is_partial || self.missing > 0)) {
             self.revoked += 1;
             return Ok(());
         }
@@ -350,7 +356,10 @@ pub(super) fn add_indicator(builder: &mut DraftBuilder, object: &Fields<'_>, id:
     let language = object.text("pattern_type").unwrap_or_else(|| "stix".into());
     let (kind, value, pattern) = match (&*language, patterns::parse_simple_pattern(&pattern)) {
         ("stix", Some((kind, value))) => (kind.to_owned(), Some(value), Some(pattern)),
-        ("stix", None) => ("stix".to_owned(), None, Some(pattern)),
+        ("stix", None) => match file_hash(&pattern) {
+            Some((kind, value)) => (kind, Some(value), Some(pattern)),
+            None => ("stix".to_owned(), None, Some(pattern)),
+        },
         (other, _) => (other.to_owned(), Some(pattern), None),
     };
     if value.as_ref().is_some_and(|value| value.ends_with(WITHDRAWN_SUFFIX)) {
@@ -373,7 +382,11 @@ pub(super) fn add_indicator(builder: &mut DraftBuilder, object: &Fields<'_>, id:
         first_seen: seen("first_seen"),
         last_seen: seen("last_seen"),
         comment: comment(&remark_parts.join(": ")),
-        to_ids: if is_benign { Some(false) } else { flag.map(|word| matches!(&*word, "true" | "1")) },
+        to_ids: if is_benign || object.is_true("revoked") {
+            Some(false)
+        } else {
+            flag.map(|word| matches!(&*word, "true" | "1"))
+        },
     });
 }
 

@@ -15,13 +15,12 @@ pub(super) enum Root {
     Group(Vec<usize>, String),
 }
 
-/// Returns the roots of all alerts, with the groups last.
+/// Returns the roots of `alerts`, with the groups last.
 ///
 /// The ID of a group derives from its markings and from `bundle_id`. A TAXII envelope has no ID and holds only recent
 /// changes, so there it derives from the IDs of the indicators, and a later page does not replace an earlier one.
-pub(super) fn roots(bundle: &Bundle<'_>, bundle_id: Option<&str>) -> Vec<Root> {
+pub(super) fn roots(bundle: &Bundle<'_>, alerts: &[usize], bundle_id: Option<&str>) -> Vec<Root> {
     let (mut singles, mut groups) = (Vec::new(), BTreeMap::<String, Vec<usize>>::new());
-    let alerts = bundle.alerts();
     for (position, &index) in alerts.iter().enumerate() {
         let object = &bundle.objects[index];
         let fields = (object.kind == "indicator" && is_stix_id(&object.id)).then(|| bundle.read(index).ok()).flatten();

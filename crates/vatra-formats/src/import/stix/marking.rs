@@ -2,7 +2,7 @@
 
 use vatra_model::schema::enums::{Handling, Tlp};
 
-use crate::import::json::{Fields, elements, parse_object, scalar};
+use crate::import::json::{Fields, elements, parse_object, scalar, texts};
 use crate::import::label::{self, Label};
 
 /// Well-known marking definitions: TLP 1 (STIX 2.1 section 7.2.1.4), TLP 2.0 (FIRST), and OpenCTI's AMBER+STRICT, which
@@ -26,6 +26,12 @@ const TECHNICAL_EXTENSIONS: &[&str] = &[
     "extension-definition--322b8f77-262a-4cb8-a915-1e441e00329b",
     "extension-definition--f93e2c80-4231-4f9a-af8b-95c9bd566a82",
 ];
+
+/// ID of the extension for markings of the Access Control Specification (ACS) 3.0, which CISA uses.
+const ACS_EXTENSION: &str = "extension-definition--3a65884d-005a-4290-8335-cb2d778a83ce";
+/// The ACS determination "approved for public release", followed by those that do not restrict it.
+const PUBLIC_DETERMINATIONS: [&str; 4] =
+    ["PUBREL", "INFORMATION-DIRECTLY-RELATED-TO-CYBERSECURITY-THREAT", "PII-NOT-PRESENT", "AIS"];
 
 /// The meaning of a marking definition.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -64,7 +70,11 @@ pub(super) fn parse_definition(marking: &Fields<'_>) -> Meaning {
         return Meaning::Tlp(tlp(&text));
     }
     if !extensions.iter().all(|extension| is_technical(&extension)) {
-        return Meaning::Unknown;
+        let is_public = |(id, acs)| id == ACS_EXTENSION && parse_object(acs).is_some_and(|acs| is_public_release(&acs));
+        let is_only_acs = kind.is_empty() && label::find_tlp_in_text(&text).is_none_or(|tlp| tlp == Tlp::Clear);
+        let is_clear =
+            is_only_acs && extensions.iter().all(|extension| is_technical(&extension) || is_public(extension));
+        return if is_clear { Meaning::Tlp(Tlp::Clear) } else { Meaning::Unknown };
     }
     match (
         kind.as_str(),
@@ -77,6 +87,21 @@ pub(super) fn parse_definition(marking: &Fields<'_>) -> Meaning {
         ("statement", None, None) => Meaning::Statement,
         _ => Meaning::Unknown,
     }
+}
+
+/// Returns whether an ACS marking is unclassified, approves public release, and has no other control or denial.
+fn is_public_release(acs: &Fields<'_>) -> bool {
+    let controls = acs.object("control_set");
+    let is_open = controls.iter().all(|(name, value)| match name {
+        "classification" => scalar(value).is_some_and(|level| level == "U"),
+        "formal_determination" => texts(value).iter().all(|word| PUBLIC_DETERMINATIONS.contains(&&**word)),
+        _ => false,
+    });
+    let mut rules = ["further_sharing", "access_privilege"].into_iter().flat_map(|key| acs.objects(key));
+    is_open
+        && controls.texts("formal_determination").iter().any(|word| word == PUBLIC_DETERMINATIONS[0])
+        && rules.all(|rule| rule.text("rule_effect").is_some_and(|effect| effect == "permit"))
+        && !acs.texts("policy_reference").iter().any(|policy| policy.contains("sharedefault=deny"))
 }
 
 /// Returns the IDs of an object's markings, including granular markings.

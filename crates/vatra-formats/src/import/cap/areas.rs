@@ -1,0 +1,111 @@
+//! Mapping of the `area` blocks of a CAP message to affected areas and countries.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use roxmltree::Node;
+use vatra_model::schema::area::{Area, check_circle, check_code, check_polygon};
+use vatra_model::schema::{ELEMENTS_MAX, LINE_CHARS_MAX, check};
+
+use super::xml::{content, text};
+use crate::import::builder::DraftBuilder;
+use crate::import::count;
+use crate::import::text::single_line;
+
+/// Maximum number of areas. They share the 256 values of a change with all other fields.
+const AREAS_MAX: usize = 150;
+/// Maximum total size of the polygons and circles, in bytes.
+const SHAPES_BYTES_MAX: usize = 28 * 1024;
+
+/// Adds the areas of `infos` to the draft. Blocks with the same description become one area.
+pub(super) fn read(builder: &mut DraftBuilder, infos: &[Node<'_, '_>], skipped: &mut BTreeMap<String, usize>) {
+    let mut collector = Collector::default();
+    for info in infos {
+        let mut current = None;
+        for child in info.children() {
+            if child.tag_name().name() == "area" {
+                let description = single_line(&text(child, "areaDesc").unwrap_or_default(), LINE_CHARS_MAX).text;
+                let description = if description.is_empty() { "Unnamed area".to_owned() } else { description };
+                current = Some(description);
+            }
+            // Some libraries write the geometry after the end of its `area`.
+            let Some(description) = &current else { continue };
+            for part in child.children().filter(|_| child.tag_name().name() == "area").chain([child]) {
+                collector.add(description, part, skipped);
+            }
+        }
+    }
+    // Vatra exports the affected countries as an area of this name.
+    let countries = Vec::from_iter(collector.countries);
+    let listed = Area { description: countries.join(", "), ..Area::default() };
+    collector.areas.retain(|_, area| *area != listed);
+    countries.iter().for_each(|country| builder.add_country(country));
+    builder.add_count_note(collector.dropped, "polygons, circles or codes were invalid or too large; see the source.");
+    builder.add_count_note(collector.areas.len().saturating_sub(AREAS_MAX), "more areas are affected; see the source.");
+    builder.areas = collector.areas.into_values().take(AREAS_MAX).collect();
+}
+
+#[derive(Default)]
+struct Collector {
+    areas: BTreeMap<String, Area>,
+    countries: BTreeSet<String>,
+    shape_bytes: usize,
+    dropped: usize,
+}
+
+impl Collector {
+    /// Adds an element of an `area` block to the area with this description.
+    fn add(&mut self, description: &str, part: Node<'_, '_>, skipped: &mut BTreeMap<String, usize>) {
+        let name = part.tag_name().name();
+        if !matches!(name, "area" | "polygon" | "circle" | "geocode") {
+            return count(skipped, name, usize::from(matches!(name, "altitude" | "ceiling")));
+        }
+        let new = || Area { description: description.to_owned(), ..Area::default() };
+        let area = self.areas.entry(description.to_owned()).or_insert_with(new);
+        let (list, value, is_valid) = match (name, content(part)) {
+            ("polygon", Some(points)) => {
+                let polygon = closed_polygon(&points);
+                let is_valid = check_polygon(&polygon).is_ok();
+                (&mut area.polygons, polygon, is_valid)
+            }
+            ("circle", Some(circle)) => {
+                let circle = Vec::from_iter(circle.split_whitespace()).join(" ");
+                let is_valid = check_circle(&circle).is_ok();
+                (&mut area.circles, circle, is_valid)
+            }
+            ("geocode", _) => {
+                let scheme = text(part, "valueName").unwrap_or_default().to_ascii_lowercase();
+                let code = text(part, "value").unwrap_or_default().to_ascii_uppercase();
+                let is_country = check::country("", &code).is_ok();
+                let is_iso = scheme.contains("3166") || scheme.contains("iso.org");
+                if !is_iso || !(is_country || check_code(&code).is_ok()) {
+                    return count(skipped, "geocode", 1);
+                }
+                self.countries.insert(code[..2].to_owned());
+                if is_country {
+                    return;
+                }
+                (&mut area.codes, code, true)
+            }
+            _ => return,
+        };
+        if list.contains(&value) {
+            return;
+        }
+        let bytes = if name == "geocode" { 0 } else { value.len() };
+        if is_valid && list.len() < ELEMENTS_MAX && self.shape_bytes + bytes <= SHAPES_BYTES_MAX {
+            self.shape_bytes += bytes;
+            list.push(value);
+        } else {
+            self.dropped += 1;
+        }
+    }
+}
+
+/// Separates the points of a polygon by single spaces, and repeats the first point at the end if the source does not.
+fn closed_polygon(text: &str) -> String {
+    let mut points = Vec::from_iter(text.split_whitespace());
+    if points.first() != points.last() {
+        points.push(points[0]);
+    }
+    points.join(" ")
+}

@@ -1,0 +1,217 @@
+//! Mapping of the scope and the `info` blocks of a CAP message to a draft.
+//!
+//! The blocks in the language of the first one form the alert, and those in each other language form a translation.
+//! Several blocks in one language describe different areas or periods. The most severe one gives the title.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use roxmltree::Node;
+use vatra_model::Class;
+use vatra_model::schema::alert_elements::Reference;
+use vatra_model::schema::enums::{AlertKind, Certainty, Handling, Sector, Severity, Tlp, Urgency};
+
+use super::xml::{children, text, texts};
+use super::{Message, areas};
+use crate::import::builder::DraftBuilder;
+use crate::import::label::{self, Label};
+use crate::import::text::push_paragraph;
+use crate::import::{ImportDefaults, ImportProblem, count, timestamps};
+use crate::origin::Origin;
+
+/// Maximum number of `info` blocks in one message.
+const INFOS_MAX: usize = 1000;
+/// Children of `info` that the importer reads.
+const KNOWN_ELEMENTS: &str = "language category event responseType urgency severity certainty audience eventCode \
+    effective onset expires senderName headline description instruction web contact parameter resource area polygon \
+    circle geocode altitude ceiling";
+
+/// Returns the sharing restrictions of a message.
+pub(super) fn label(message: Node<'_, '_>) -> Label {
+    let mut label = Label::default();
+    for scope in texts(message, "scope") {
+        let restriction = text(message, "restriction").and_then(|text| label::parse_tlp_text(&text));
+        label.merge(match scope.as_str() {
+            "Public" => Label::from_tlp(Some(Tlp::Clear)),
+            "Restricted" if restriction.is_some() => Label::from_tlp(restriction),
+            _ => Label { is_restricted: true, ..Label::default() },
+        });
+    }
+    for terms in ["restriction", "code", "note"].into_iter().flat_map(|name| texts(message, name)) {
+        label.merge(Label::from_tlp(label::find_tlp_in_text(&terms)));
+    }
+    label
+}
+
+/// Builds the draft for an `Alert` or `Update` message.
+pub(super) fn build(
+    message: &Message<'_>,
+    external_id: &str,
+    defaults: &ImportDefaults,
+    skipped: &mut BTreeMap<String, usize>,
+) -> Result<DraftBuilder, ImportProblem> {
+    let decision = label(message.node).decide("scope", defaults)?;
+    let all = Vec::from_iter(children(message.node, "info"));
+    if all.is_empty() || all.len() > INFOS_MAX {
+        return Err(ImportProblem::new("info", format!("occurs {} times, but must occur 1 to {INFOS_MAX}", all.len())));
+    }
+    let mut by_language = BTreeMap::<String, Vec<Node<'_, '_>>>::new();
+    for info in &all {
+        by_language.entry(language(*info)).or_default().push(*info);
+        let names = info.children().filter(Node::is_element).map(|child| child.tag_name().name());
+        count(
+            skipped,
+            "unknown element",
+            names.filter(|name| !KNOWN_ELEMENTS.split(' ').any(|it| it == *name)).count(),
+        );
+    }
+    by_language.values_mut().for_each(|infos| infos.sort_by_key(|info| Reverse(severity(*info))));
+    let lang = language(all[0]);
+    let infos = by_language.remove(&lang).unwrap_or_default();
+    let main = infos[0];
+    let categories = BTreeSet::from_iter(infos.iter().flat_map(|info| texts(*info, "category")));
+    let is_outage = categories.contains("Infra") || categories.contains("Transport");
+    let kind = if is_outage { AlertKind::Outage } else { AlertKind::Incident };
+    let highest = all.iter().map(|info| severity(*info)).max().unwrap_or(Severity::Unknown);
+    let mut builder = DraftBuilder::new(external_id, kind, highest, decision.tlp);
+    let is_over = infos.iter().all(|info| texts(*info, "responseType").any(|response| response == "AllClear"));
+    builder.set_title(&if is_over { format!("All clear: {}", headline(main)) } else { headline(main) });
+    if let Some(note) = &decision.note {
+        builder.add_note(note);
+    }
+    // A warning is urgent, but a storm yields hundreds, so none enters the flash lane by default.
+    if highest >= Severity::Severe {
+        builder.class = Class::Priority;
+    }
+    push_paragraph(&mut builder.body, &description(&infos));
+    for (name, heading) in [("audience", "Intended for"), ("contact", "Contact")] {
+        if let Some(value) = text(main, name) {
+            push_paragraph(&mut builder.body, &format!("{heading}: {value}"));
+        }
+    }
+    push_paragraph(&mut builder.body, &text(message.node, "note").unwrap_or_default());
+    push_paragraph(&mut builder.instruction, &distinct(&infos, "instruction").join("\n\n"));
+    let mut responses = distinct(&infos, "responseType");
+    responses.retain(|response| !matches!(response.as_str(), "None" | "AllClear"));
+    if !responses.is_empty() {
+        push_paragraph(&mut builder.instruction, &format!("Recommended response: {}.", responses.join(", ")));
+    }
+    for (lang, infos) in &by_language {
+        let mut body = description(infos);
+        push_paragraph(&mut body, &distinct(infos, "instruction").join("\n\n"));
+        builder.add_translation(lang, &headline(infos[0]), Some(&body));
+    }
+    builder.lang = Some(lang);
+    builder.urgency = word(main, "urgency").and_then(|word| Urgency::find(&word));
+    // CAP 1.0 had the value "Very Likely", which later versions treat as "Likely".
+    builder.certainty = word(main, "certainty").and_then(|word| Certainty::find(word.trim_start_matches("very ")));
+    add_times(&mut builder, message, &infos);
+    add_codes(&mut builder, message, &infos, skipped);
+    add_sectors(&mut builder, &categories, defaults);
+    areas::read(&mut builder, &infos, skipped);
+    let sender = text(main, "senderName").unwrap_or_else(|| message.sender.clone());
+    builder.add_note(&format!("Imported from CAP message {} of {sender}.", message.identifier));
+    Ok(builder)
+}
+
+fn language(info: Node<'_, '_>) -> String {
+    text(info, "language").unwrap_or_else(|| "en-US".to_owned())
+}
+
+fn word(info: Node<'_, '_>, name: &str) -> Option<String> {
+    text(info, name).map(|word| word.to_ascii_lowercase())
+}
+
+fn severity(info: Node<'_, '_>) -> Severity {
+    word(info, "severity").and_then(|word| Severity::find(&word)).unwrap_or(Severity::Unknown)
+}
+
+fn headline(info: Node<'_, '_>) -> String {
+    text(info, "headline").or_else(|| text(info, "event")).unwrap_or_default()
+}
+
+/// Returns the distinct contents of the element `name` in `infos`, in order.
+fn distinct(infos: &[Node<'_, '_>], name: &str) -> Vec<String> {
+    let mut seen = BTreeSet::new();
+    infos.iter().flat_map(|info| texts(*info, name)).filter(|text| seen.insert(text.clone())).collect()
+}
+
+/// Returns the descriptions of the blocks in one language. If there are several, each names the areas that it is for.
+fn description(infos: &[Node<'_, '_>]) -> String {
+    let mut body = String::new();
+    for info in infos {
+        if infos.len() > 1 {
+            let areas = Vec::from_iter(children(*info, "area").filter_map(|area| text(area, "areaDesc")));
+            let scope = if areas.is_empty() { String::new() } else { format!(": {}", areas.join("; ")) };
+            push_paragraph(&mut body, &format!("{} ({}){scope}", headline(*info), severity(*info)));
+        }
+        // Senders indent their text along with the XML, which Markdown would show as code.
+        let description = text(*info, "description").unwrap_or_default();
+        push_paragraph(&mut body, &Vec::from_iter(description.lines().map(str::trim)).join("\n"));
+    }
+    body
+}
+
+/// Sets the period that covers all blocks.
+fn add_times(builder: &mut DraftBuilder, message: &Message<'_>, infos: &[Node<'_, '_>]) {
+    let times = |name: &'static str| infos.iter().map(move |info| timestamps::parse(&text(*info, name)?));
+    builder.onset = times("onset").flatten().min();
+    builder.expires = times("expires").collect::<Option<Vec<_>>>().and_then(|all| all.into_iter().max());
+    // A message may be sent after its expiry, to end a warning. The builder would drop an expiry before the start.
+    let effective = times("effective").map(|at| at.unwrap_or(message.sent)).min();
+    builder.effective = effective.map(|at| builder.expires.map_or(at, |expires| at.min(expires)));
+    builder.modified = Some(message.sent);
+}
+
+/// Adds the handling codes, event codes, references and the parameters that Vatra's own export defines.
+fn add_codes(
+    builder: &mut DraftBuilder,
+    message: &Message<'_>,
+    infos: &[Node<'_, '_>],
+    skipped: &mut BTreeMap<String, usize>,
+) {
+    for code in texts(message.node, "code") {
+        builder.handling.extend(Handling::find(&code));
+        if Origin::from_mark(&code).is_some() {
+            builder.add_classification(&code);
+        }
+    }
+    for &info in infos {
+        let pairs = |name: &'static str| {
+            children(info, name).filter_map(|pair| text(pair, "valueName").zip(text(pair, "value")))
+        };
+        for (name, value) in pairs("eventCode") {
+            builder.add_classification(&if name == "classification" { value } else { format!("{name}:{value}") });
+        }
+        for (name, value) in pairs("parameter") {
+            match (name.as_str(), Sector::find(&value)) {
+                ("sector", Some(sector)) => drop(builder.sectors.insert(sector)),
+                ("vulnerability", _) => builder.add_vulnerability(&value),
+                _ => count(skipped, "parameter", 1),
+            }
+        }
+        let resources =
+            children(info, "resource").map(|resource| (text(resource, "resourceDesc"), text(resource, "uri")));
+        for (source, url) in texts(info, "web").map(|url| (None, Some(url))).chain(resources) {
+            match url {
+                Some(_) => builder.add_reference(Reference { source, url, ..Reference::default() }),
+                None => count(skipped, "embedded resource", 1),
+            }
+        }
+    }
+}
+
+/// Records the categories, and derives the sectors from them unless the message or the operator names any.
+fn add_sectors(builder: &mut DraftBuilder, categories: &BTreeSet<String>, defaults: &ImportDefaults) {
+    categories.iter().for_each(|category| builder.add_classification(&format!("cap:{category}")));
+    if builder.sectors.is_empty() && defaults.sectors.is_empty() {
+        let sector = |category: &String| match category.as_str() {
+            "Health" => Sector::Health,
+            "Transport" => Sector::Transport,
+            _ => Sector::CivilDefence,
+        };
+        builder
+            .sectors
+            .extend(categories.iter().map(sector).chain(categories.is_empty().then_some(Sector::CivilDefence)));
+    }
+}
