@@ -66,10 +66,16 @@ def round_trip_preserves_documented_fields():
             return all(item in (got or []) for item in sent)
         return sent in (got or "") if field in ("title", "body") else sent == got
 
+    def import_from_another_federation(document):
+        federation = call("GET", "/charter")["founding_hash"][:16]
+        pathlib.Path("export.json").write_text(json.dumps(document).replace(federation, "0" * 16).replace(alert[:8], "0" * 8))
+        vatra("alert", "import", "export.json")
+
     copies = []
     for column, document in ((1, stix), (2, misp_file(alert)), (3, csaf_document(alert))):
         pathlib.Path("export.json").write_text(json.dumps(document))
-        vatra("alert", "import", "export.json")
+        assert json.loads(vatra("alert", "import", "export.json", "--json"))["skipped"] == 1
+        import_from_another_federation(document)
         copies.append(call("GET", "/alerts?limit=1")["items"][0]["id"])
         view = call("GET", f"/alerts/{copies[-1]}")
         documented = {field for row in rows if "↩" in row[column] for field in row[0].split(", ")} & set(FULL)
@@ -79,8 +85,7 @@ def round_trip_preserves_documented_fields():
     call("POST", f"/alerts/{alert}/cancel", {})
     stix = send("GET", "/api/ops/collections/alerts/objects/?match[type]=report").json()["objects"][-1:]
     for copy, document in zip(copies, ({"objects": stix}, misp_file(alert), csaf_document(alert))):
-        pathlib.Path("export.json").write_text(json.dumps(document))
-        vatra("alert", "import", "export.json")
+        import_from_another_federation(document)
         assert call("GET", f"/alerts/{copy}")["status"] == "cancelled", document
 
 
@@ -109,6 +114,19 @@ def feeds_reflect_updates_cancellation_and_expiry():
     expired = publish(**FULL | {"expires": "2026-02-01T00:00:00Z"})
     until("expiry", lambda: misp_event(expired).info.startswith("EXPIRED"))
     assert not any(item.to_ids for item in misp_event(expired).attributes)
+
+
+def cap_areas_are_valid_and_survive_an_import():
+    area = {"description": "North & east", "codes": ["UA-63"], "polygons": ["50,36 50.2,36 50.2,36.4 50,36"], "circles": ["50,36 5"]}
+    alert = publish(countries=["UA"], areas=[area])
+    assert len(cap_message(alert).infos[0].areas) == 1, "a country must not widen the area"
+    xml = send("GET", f"/feeds/cap/{alert}.xml").content
+    pathlib.Path("export.xml").write_bytes(xml)
+    assert json.loads(vatra("alert", "import", "export.xml", "--json"))["skipped"] == 1
+    pathlib.Path("export.xml").write_bytes(xml.replace(call("GET", "/charter")["founding_hash"][:16].encode(), b"0" * 16))
+    assert json.loads(vatra("alert", "import", "export.xml", "--json"))["new"] == 1
+    [copy] = call("GET", "/alerts?external_id=cap:*")["items"]
+    assert (copy["areas"], copy["countries"], copy["tlp"]) == ([area], ["UA"], "green")
 
 
 def misp_feed_supports_all_types_and_large_alerts():
@@ -166,6 +184,7 @@ def shifts_parse_as_single_utc_events():
 assert send("GET", "/feeds/misp/manifest.json").json() == {}
 round_trip_preserves_documented_fields()
 feeds_reflect_updates_cancellation_and_expiry()
+cap_areas_are_valid_and_survive_an_import()
 misp_feed_supports_all_types_and_large_alerts()
 feeds_enforce_clearance()
 roster_parses_as_vcard()

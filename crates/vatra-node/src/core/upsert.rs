@@ -1,5 +1,6 @@
 //! Creation of records that already exist: idempotent retries, and updates of alerts whose external source has changed.
 
+use vatra_formats::import::merge_partial;
 use vatra_model::change::{ISSUED_AT, IdSource, Op, SERIAL, Source, Value, record_id};
 use vatra_model::limits::CHANGE_OPS_MAX;
 use vatra_model::schema::alert_elements::{SourceState, write_element};
@@ -34,7 +35,7 @@ impl NodeCore {
         })?;
         let record = view.id();
         match (op, view) {
-            (LocalOp::Upsert { create, parts, class, is_partial }, View::Alert(alert)) => {
+            (LocalOp::Upsert { mut create, parts, class, is_partial }, View::Alert(alert)) => {
                 let Some(state) = SourceState::in_ops(&create.ops).filter(|state| is_newer_state(alert, state)) else {
                     return self.existing_receipt(snapshot, record, id.latest).map(Outcome::Unchanged);
                 };
@@ -44,6 +45,9 @@ impl NodeCore {
                 let views = &self.projector.views;
                 let loaded = views.record(snapshot, record).map_err(unreadable)?;
                 let loaded = loaded.ok_or(LocalError::NotFound(record))?;
+                if is_partial {
+                    merge_partial(&mut create.ops, alert);
+                }
                 let mut changes = loaded.source_changes(&create.ops, is_partial);
                 let indicators = match parts.is_empty() && alert.parts.is_empty() {
                     true => IndicatorChanges::default(),

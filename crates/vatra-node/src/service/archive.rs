@@ -32,7 +32,8 @@ impl Archive for Inner {
         let trust = self.shared.trust.read();
         let members =
             trust.charter().current().members.iter().map(|member| (member.code, member.name.clone())).collect();
-        Publisher { sender: format!("{}.{:.8}.vatra", self.name, self.store_id), members }
+        let federation = vatra_formats::origin::federation_id(&hex::encode(trust.charter().founding_hash()));
+        Publisher { sender: format!("{}.{:.8}.vatra", self.name, self.store_id), members, federation }
     }
 
     fn now(&self) -> WallMs {

@@ -10,6 +10,7 @@ use vatra_model::schema::enums::Tlp;
 use vatra_model::{Audience, MemberCode, RecordId, RecordKind};
 
 use super::audiences::check_clearance;
+use super::cap_chains::Chains;
 use super::labels::LabelAudit;
 use super::{NodeService, call_options, nonce, shutdown_error};
 use crate::core::local::{CallOptions, LocalOp};
@@ -23,6 +24,7 @@ pub(super) struct CallCache {
     labels: BTreeMap<RecordId, Tlp>,
     /// The audiences that this member has written to.
     audiences: Option<BTreeSet<Audience>>,
+    chains: Chains,
 }
 
 impl NodeService {
@@ -85,8 +87,13 @@ impl NodeService {
     ) -> Result<(LocalOp, Option<LabelAudit<'_>>), ServiceError> {
         self.join_exercise(caller, &mut alert.draft, &mut cache.exercises).await?;
         self.resolve_audience(caller, &mut alert.draft.audience)?;
-        let to = alert.draft.tlp;
+        self.continue_cap_chain(caller, &mut alert.draft, &mut cache.chains).await?;
+        let (to, is_update_only) = (alert.draft.tlp, alert.draft.update_only);
         let op = create_op(self.inner.member, alert)?;
+        if is_update_only && self.inner.shared.listing.read().get(op.record(self.inner.member)).is_none() {
+            let detail = "this member has no alert with this external id, and the request may only update one";
+            return Err(ServiceError::new(ServiceErrorKind::Gone, detail).with_field("update_only"));
+        }
         let cleared = check_clearance(caller, Some(&to));
         let mut label_audit = None;
         if let LocalOp::Upsert { .. } = op {
@@ -208,7 +215,7 @@ impl Drop for AuditGuard<'_> {
             let ids = self.ids.iter().map(ToString::to_string).collect();
             self.service.audit(AuditEvent {
                 outcome: self.outcome,
-                ..AuditEvent::done(format!("token {}", self.caller.name()), "publishAlert", ids)
+                ..AuditEvent::done(self.caller.actor(), "publishAlert", ids)
             });
         }
     }

@@ -41,6 +41,8 @@ pub(super) enum LineOutcome {
     Unchanged,
     /// The alert had ended or was erased, and was not created again.
     Skipped,
+    /// The federation already has the item as the alert of another member.
+    Returned,
     /// The node rejected the line and changed nothing.
     Rejected(Error),
 }
@@ -90,6 +92,9 @@ fn match_results(
 
 fn outcome(result: BulkLine) -> LineOutcome {
     match (result.problem, result.created, result.changed) {
+        (Some(problem), ..) if problem.kind == "gone" && problem.field.as_deref() == Some("update_only") => {
+            LineOutcome::Returned
+        }
         (Some(problem), ..) if problem.kind == "gone" => LineOutcome::Skipped,
         (Some(problem), ..) => LineOutcome::Rejected(Error::Rejected(problem)),
         (None, Some(false), Some(true)) => LineOutcome::Updated { kept: result.kept },

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use indicatif::ProgressBar;
 use serde_json::{Value, json};
+use vatra_formats::import::OWN_ALERT;
 
 use super::batch::{ItemRef, LineOutcome};
 use crate::cli::exit::Exit;
@@ -31,6 +32,8 @@ pub(super) struct Tally {
     unpublished: usize,
     /// Number of items that were skipped because their alerts had ended or were erased.
     skipped: usize,
+    /// Number of items that were skipped because this federation had exported them.
+    returned: usize,
     /// Number of items whose local edits took precedence over the source, including items rejected with a conflict.
     kept: usize,
     /// Distinct hints for the reported problems.
@@ -39,7 +42,7 @@ pub(super) struct Tally {
     /// External IDs of active alerts that the source's catalogue no longer lists.
     pub(super) delisted: Vec<String>,
     /// Number of source objects that were not mapped to any alert, by object type.
-    pub(super) unmapped: BTreeMap<String, usize>,
+    unmapped: BTreeMap<String, usize>,
 }
 
 impl Tally {
@@ -53,6 +56,7 @@ impl Tally {
             rejected: 0,
             unpublished: 0,
             skipped: 0,
+            returned: 0,
             kept: 0,
             remedies: BTreeSet::new(),
             problems: Vec::new(),
@@ -66,6 +70,7 @@ impl Tally {
         match outcome {
             LineOutcome::Created => self.new += 1,
             LineOutcome::Unchanged => self.unchanged += 1,
+            LineOutcome::Returned => self.returned += 1,
             LineOutcome::Skipped => {
                 self.skipped += 1;
                 let remedy = "to publish an ended item again, use `vatra alert publish --republish --external-id ID`";
@@ -92,6 +97,12 @@ impl Tally {
             }
             LineOutcome::Rejected(error) => self.reject(item, &error.to_string(), hints::for_error(&error)),
         }
+    }
+
+    /// Records the importer's counts of the source objects that yielded no item.
+    pub(super) fn add_unmapped(&mut self, mut counts: BTreeMap<String, usize>) {
+        self.returned += counts.remove(OWN_ALERT).unwrap_or(0);
+        self.unmapped = counts;
     }
 
     pub(super) fn reject(&mut self, item: &ItemRef, problem: &str, remedy: Option<String>) {
@@ -124,14 +135,14 @@ impl Tally {
     }
 
     pub(super) fn imported(&self) -> usize {
-        self.new + self.updated + self.withdrawn + self.unchanged + self.skipped
+        self.new + self.updated + self.withdrawn + self.unchanged + self.skipped + self.returned
     }
 
     pub(super) fn as_json(&self, dry_run: bool) -> Value {
         json!({
             "new": self.new, "updated": self.updated, "withdrawn": self.withdrawn, "unchanged": self.unchanged,
             "refused": self.rejected, "kept": self.kept, "left": self.delisted.iter().take(LISTED_MAX).collect::<Vec<_>>(),
-            "unpublished": self.unpublished, "skipped": self.skipped,
+            "unpublished": self.unpublished, "skipped": self.skipped + self.returned,
             "left_out": self.unmapped, "problems": self.problems, "dry_run": dry_run,
         })
     }
@@ -169,6 +180,7 @@ impl Tally {
         let optional =
             |count: usize, outcome: &str| if count > 0 { format!(", {count} {outcome}") } else { String::new() };
         let omitted = optional(self.skipped, "skipped as ended or erased")
+            + &optional(self.returned, "skipped as this federation's own")
             + &optional(self.unpublished, "skipped as unpublished")
             + &optional(self.rejected, "rejected")
             + &optional(self.unmapped.get(INVALID_INDICATOR).copied().unwrap_or(0), "invalid indicator(s) left out");
