@@ -6,7 +6,6 @@
 mod batch;
 mod source;
 mod tally;
-mod watch;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -16,9 +15,11 @@ use anyhow::Context;
 use clap::Args;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use sha2::{Digest as _, Sha256};
+use vatra_api_types::routes::ReadCharter;
 use vatra_formats::import::{
     DETECT_HEAD_BYTES, Format, INPUT_BYTES_MAX, ImportDefaults, ImportedItem, Importer, ProblemCause, detect, import,
 };
+use vatra_formats::origin::federation_id;
 use vatra_model::schema::enums::{Sector, Tlp};
 use vatra_model::{Class, MemberCode};
 
@@ -40,10 +41,10 @@ const TICK: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Args)]
 pub(crate) struct ImportArgs {
-    /// File to import, or `-` for standard input. With --watch, a file or a directory.
+    /// File to import, or `-` for standard input.
     file: PathBuf,
     /// Input format (default: detected automatically).
-    #[arg(long, value_name = "ndjson|kev|misp|stix|csaf|list|csv")]
+    #[arg(long, value_name = "ndjson|kev|misp|stix|csaf|cap|list|csv")]
     format: Option<Format>,
     /// TLP label for items that have none. Without this option, such items are rejected.
     #[arg(long, value_parser = enum_parser(Tlp::ALL, Tlp::as_str))]
@@ -51,6 +52,10 @@ pub(crate) struct ImportArgs {
     /// TLP label to use instead of a stricter one. This widens disclosure, so get the source's consent first.
     #[arg(long, value_parser = enum_parser(Tlp::ALL, Tlp::as_str))]
     relabel_tlp: Option<Tlp>,
+    /// Accept this unknown marking: the ID of a STIX marking definition, or a MISP tag. TLP labels and all other
+    /// markings still apply. Repeat the option for several markings.
+    #[arg(long = "accept-marking", value_name = "MARKING")]
+    accepted_markings: Vec<String>,
     /// Also import MISP events that their source has not published. Without this option, they are skipped.
     #[arg(long)]
     include_unpublished: bool,
@@ -67,25 +72,16 @@ pub(crate) struct ImportArgs {
     #[command(flatten)]
     to: To,
     /// Identify a list or table by its file name instead of its content. It then replaces the indicators of the last
-    /// file of that name that was imported with --by-name or --watch.
+    /// file of that name that was imported with --by-name.
     #[arg(long)]
     by_name: bool,
     /// Validate the file without sending anything.
     #[arg(long)]
     dry_run: bool,
-    /// Keep running, and import the file (or each file in the directory) whenever it changes. Implies --by-name.
-    #[arg(long, conflicts_with = "dry_run")]
-    watch: bool,
-    /// Polling interval for --watch, such as 5s or 10m.
-    #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = humantime::parse_duration)]
-    every: Duration,
 }
 
-/// Imports a file once or, with `--watch`, whenever it changes.
+/// Imports a file and prints a summary.
 pub(crate) fn run(args: &ImportArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
-    if args.watch {
-        return watch::run(args, target, out);
-    }
     if args.by_name && args.file == Path::new("-") {
         return Err(usage("--by-name requires a file, not standard input"));
     }
@@ -109,7 +105,11 @@ fn import_file(args: &ImportArgs, file: &Path, api: Option<&Api>) -> anyhow::Res
         let supported = Format::ALL.map(Format::as_str).join(", ");
         anyhow::bail!("cannot detect the format of {}; specify it with --format ({supported})", file.display());
     };
+    let may_be_export = matches!(format, Format::Misp | Format::Stix | Format::Csaf | Format::Cap);
+    let charter = api.filter(|_| may_be_export).map(|api| api.call(ReadCharter {})).transpose()?;
     let defaults = ImportDefaults {
+        federation: charter.map(|charter| federation_id(&charter.founding_hash)),
+        accepted_markings: args.accepted_markings.clone(),
         unlabelled_tlp: args.unlabelled_tlp,
         relabel_tlp: args.relabel_tlp,
         sectors: args.sectors.clone(),
@@ -123,10 +123,10 @@ fn import_file(args: &ImportArgs, file: &Path, api: Option<&Api>) -> anyhow::Res
     let mut tally = Tally::new(bar.clone());
     let mut importer = import(&bytes, format, &defaults);
     // Unrelated lists often share a name such as `iocs.txt`, and must not replace each other.
-    let is_by_content = matches!(format, Format::List | Format::Csv) && !(args.by_name || args.watch);
+    let is_by_content = matches!(format, Format::List | Format::Csv) && !args.by_name;
     let content_id = is_by_content.then(|| format!("list:{}", hex::encode(&Sha256::digest(&bytes)[..16])));
     let sent = send_all(&mut importer, content_id.as_deref(), api, &mut tally);
-    tally.unmapped = importer.skipped().clone();
+    tally.add_unmapped(importer.skipped().clone());
     bar.finish_and_clear();
     Ok((tally, sent))
 }
@@ -166,7 +166,7 @@ fn send_all(
             Err(problem) if problem.cause == ProblemCause::Unpublished => tally.skip_unpublished(problem.remedy),
             Err(problem) => {
                 tally.reject(&item_ref, &problem.to_string(), problem.remedy);
-                let is_restricted = matches!(problem.cause, ProblemCause::TooStrict | ProblemCause::UnknownMarking);
+                let is_restricted = vatra_formats::reconciliation::is_restricted(&problem);
                 if is_restricted && !item_ref.external_id.is_empty() && restricted.len() < RESTRICTED_MAX {
                     restricted.push(item_ref);
                 }

@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use vatra_api_types::routes::{CancelAlert, ListAlerts, ReadStatus};
 use vatra_api_types::{ClosingBody, Filters, IfMatch, ListParameters, PageLimit};
 use vatra_client::Error;
-use vatra_formats::import::Catalogue;
+use vatra_formats::import::cap::{candidate_filter, is_alert_of};
+use vatra_formats::{Catalogue, reconciliation};
 use vatra_model::view::AlertView;
 use vatra_model::{MemberCode, WallMs};
 
@@ -38,12 +39,10 @@ impl<'a> ImportedAlerts<'a> {
         reason: Option<&str>,
         tally: &mut Tally,
     ) -> anyhow::Result<()> {
-        let reason: String = reason.unwrap_or("withdrawn by its source").chars().take(200).collect();
-        let body = ClosingBody { reason: Some(reason.split_whitespace().collect::<Vec<_>>().join(" ")) };
+        let body = ClosingBody { reason: Some(reconciliation::withdrawal_reason(reason)) };
         let mut cancelled = 0;
-        for alert in self.active_alerts(&item.external_id)? {
-            let modified_at = alert.newest_source_state().and_then(|state| state.modified_at);
-            if at.is_some() && modified_at > at {
+        for alert in self.active_alerts_of(item)? {
+            if !reconciliation::is_withdrawn(&alert, at) {
                 continue;
             }
             match self.api.call(CancelAlert { id: alert.id, if_match: IfMatch::default(), body: body.clone() }) {
@@ -65,15 +64,10 @@ impl<'a> ImportedAlerts<'a> {
 
     /// Warns about active alerts that were imported from the item before its TLP label became stricter.
     pub(super) fn warn_if_still_active(&self, item: &ItemRef, tally: &mut Tally) -> anyhow::Result<()> {
-        for alert in self.active_alerts(&item.external_id)? {
-            let problem = format!(
-                "an earlier version is still active as TLP:{}: {}",
-                alert.tlp.as_str().to_uppercase(),
-                alert.id
-            );
+        for alert in self.active_alerts_of(item)? {
             let remedy = "to limit further distribution, withdraw it with `vatra alert cancel`; copies that others have \
                      already read cannot be recalled";
-            tally.warn(item, &problem, remedy);
+            tally.warn(item, &reconciliation::still_active(&alert), remedy);
         }
         Ok(())
     }
@@ -82,14 +76,14 @@ impl<'a> ImportedAlerts<'a> {
     ///
     /// Ignores alerts that were imported from a newer release of the catalogue.
     pub(super) fn delisted(&self, catalogue: &Catalogue, listed_ids: &BTreeSet<String>) -> anyhow::Result<Vec<String>> {
-        let mut delisted = Vec::new();
-        for alert in self.active_alerts(&format!("{}*", catalogue.prefix))? {
-            let modified_at = alert.newest_source_state().and_then(|state| state.modified_at);
-            let is_newer = modified_at.is_some_and(|modified_at| Some(modified_at) > catalogue.released);
-            delisted.extend(alert.external_id.filter(|id| !is_newer && !listed_ids.contains(id)));
-        }
-        delisted.sort_unstable();
-        Ok(delisted)
+        Ok(reconciliation::delisted(catalogue, listed_ids, self.active_alerts(&format!("{}*", catalogue.prefix))?))
+    }
+
+    /// Returns this member's active alerts that were imported from `item`.
+    fn active_alerts_of(&self, item: &ItemRef) -> anyhow::Result<Vec<AlertView>> {
+        let mut alerts = self.active_alerts(&candidate_filter(&item.external_id))?;
+        alerts.retain(|alert| is_alert_of(alert, &item.external_id));
+        Ok(alerts)
     }
 
     /// Returns this member's active alerts with the given external ID. A trailing `*` matches by prefix.
