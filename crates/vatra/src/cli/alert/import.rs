@@ -165,8 +165,8 @@ fn send_all(
             Ok(ImportedItem::Withdrawn { reason }) => withdrawn.push((item_ref, item.source_modified, reason)),
             Err(problem) if problem.cause == ProblemCause::Unpublished => tally.skip_unpublished(problem.remedy),
             Err(problem) => {
-                tally.reject(&item_ref, &problem.to_string(), problem.remedy);
                 let is_restricted = vatra_formats::reconciliation::is_restricted(&problem);
+                tally.reject(&item_ref, &problem.to_string(), problem.remedy);
                 if is_restricted && !item_ref.external_id.is_empty() && restricted.len() < RESTRICTED_MAX {
                     restricted.push(item_ref);
                 }
