@@ -117,10 +117,15 @@ impl Ledger {
         tokio::task::spawn_blocking(move || host.save_ledger(&bytes)).await.map_err(|error| error.to_string())?
     }
 
+    /// Treats the progress so far like any other change: it is saved promptly and proposed to the group.
+    pub(crate) fn mark_changed(&self) {
+        self.changed.send_modify(|count| *count += 1);
+    }
+
     /// Schedules a save if a cursor has advanced, so that [`Ledger::flushed`] covers it.
     pub(crate) fn save_progress(&self) {
         if self.has_progress.load(Ordering::Relaxed) {
-            self.changed.send_modify(|count| *count += 1);
+            self.mark_changed();
         }
     }
 }

@@ -17,7 +17,9 @@ use crate::ledger::{self, Ledger, SavedLedger};
 use crate::log_store::{PersistentState, Row, RowChange};
 use crate::messages::{Group, MemberStatus, Node, Packet, Request, Response, Types};
 use crate::network::RpcClient;
-use crate::state::{Command, Outcome, QuarantineRule, QuarantinedOrigin, Scope, SiteState, Subscription, Version};
+use crate::state::{
+    Command, Outcome, QuarantineRule, QuarantinedOrigin, Scope, SiteState, StreamPosition, Subscription, Version,
+};
 use crate::state_machine::AppliedState;
 use crate::supervisor::Supervisor;
 
@@ -337,6 +339,19 @@ impl Site {
         let mut fragment = SiteState::default();
         fragment.subscriptions.insert(name, revised);
         self.shared.ledger.merge(&fragment);
+    }
+
+    /// Records the progress of a subscription, unless it has left `generation`, and waits until the ledger is saved.
+    ///
+    /// Unlike [`Command::Acknowledge`], this needs no quorum: the progress takes effect on this node at once, and is
+    /// proposed to the group in the background. It costs a file write on this node, so it suits infrequent updates.
+    pub async fn advance(&self, name: &str, generation: u64, place: StreamPosition, report: String) {
+        let mut fragment = self.read(|state| state.excerpt(&Scope::Subscription(name.to_owned())));
+        fragment.apply(Command::Acknowledge { name: name.to_owned(), generation, place, report });
+        if self.shared.ledger.merge(&fragment).progress {
+            self.shared.ledger.mark_changed();
+            let _ = timeout(SAVE_TIMEOUT, self.shared.ledger.flushed()).await;
+        }
     }
 
     /// Records that the site has issued no serial number at or above `next_serials`, and the time since which its state

@@ -20,7 +20,7 @@ pub use self::quarantine::{QUARANTINE_LOGS_MAX, QUARANTINES_MAX, QuarantineRule,
 pub const CLAIM_MS: u64 = 12 * 3_600_000;
 /// Maximum number of concurrent claims.
 pub const CLAIMS_MAX: usize = 3_000;
-/// Maximum number of named subscriptions, including sinks.
+/// Maximum number of named subscriptions, including sinks and sources.
 pub const SUBSCRIPTIONS_MAX: usize = 100;
 /// Maximum number of subscriptions that clients create for themselves. The rest are reserved for administrators.
 pub const CLIENT_SUBSCRIPTIONS_MAX: usize = 60;
@@ -121,7 +121,8 @@ pub struct Subscription {
 }
 
 impl Subscription {
-    /// Returns whether a node delivers this subscription, rather than a client consuming it.
+    /// Returns whether a node delivers this subscription, rather than a client consuming it. This crate treats a
+    /// source, which a node polls, as a sink.
     #[must_use]
     pub fn is_sink(&self) -> bool {
         !self.secret.is_empty()
