@@ -23,13 +23,22 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("vatra-stream", &["vatra-model", "vatra-store"]),
     (
         "vatra-projection",
-        &["vatra-model", "vatra-seal", "vatra-record", "vatra-replica", "vatra-store", "vatra-stream"],
+        &[
+            "vatra-model",
+            "vatra-formats",
+            "vatra-seal",
+            "vatra-record",
+            "vatra-replica",
+            "vatra-store",
+            "vatra-stream",
+        ],
     ),
     ("vatra-transport", &["vatra-model"]),
     ("vatra-site", &["vatra-model"]),
     ("vatra-api-types", &["vatra-model"]),
     ("vatra-sinks", &["vatra-model", "vatra-api-types", "vatra-stream", "vatra-store"]),
     ("vatra-client", &["vatra-model", "vatra-api-types"]),
+    ("vatra-sources", &["vatra-model", "vatra-api-types", "vatra-client", "vatra-formats", "vatra-sinks"]),
     ("vatra-api", &["vatra-model", "vatra-api-types", "vatra-sinks", "vatra-formats", "vatra-stream", "vatra-store"]),
     (
         "vatra-node",
@@ -45,6 +54,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "vatra-formats",
             "vatra-search",
             "vatra-sinks",
+            "vatra-sources",
             "vatra-site",
             "vatra-transport",
             "vatra-api-types",
@@ -100,6 +110,7 @@ const HEAVY_DEPENDENCIES: &[(&str, &str)] = &[
     ("openraft", "vatra-site"),
     ("async-nats", "vatra-sinks"),
     ("lettre", "vatra-sinks"),
+    ("minijinja", "vatra-sinks"),
 ];
 
 /// The crates that perform no I/O.

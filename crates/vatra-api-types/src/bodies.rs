@@ -54,6 +54,7 @@ json_bodies! {
     required LookupBody => parse, {"values": ["203.0.113.7", "bad[.]example"]};
     required ExtractBody => parse, {"text": "The loader contacts hxxps://bad[.]example/login and 203.0.113[.]7."};
     required SubscriptionRequest => parse;
+    required SourceRequest => parse;
     required AcknowledgeBody => parse;
     required ReplayBody => parse;
     required ReleaseBody => parse;

@@ -158,13 +158,36 @@ pub struct ExerciseName(pub String);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SubscriptionName(pub String);
 
+/// The name of a source.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SourceName(pub String);
+
+/// Maximum length of the name of a source, in bytes.
+const SOURCE_NAME_BYTES_MAX: usize = 48;
+
 text_scalars! {
     CursorText: NEXT_PAGE, Schemas::request::<CursorText>;
     ExternalId: "The alert's `external_id`", Schemas::request::<Token<EXTERNAL_ID_BYTES_MAX>>;
     SubmissionId: "Submission id", |_| json!({"type": "string", "format": "uuid"});
     ExerciseName: "Exercise name", |_| filter_schema("exercise");
+    SourceName: "Source name",
+        |_| json!({"type": "string", "maxLength": SOURCE_NAME_BYTES_MAX, "pattern": "^[A-Za-z0-9][A-Za-z0-9._-]*$"});
     SubscriptionName: "Subscription name",
         |_| json!({"type": "string", "minLength": 1, "maxLength": SUBSCRIPTION_NAME_BYTES_MAX, "pattern": "^[A-Za-z0-9._-]+$"});
+}
+
+impl SourceName {
+    /// Returns the name if it is valid.
+    ///
+    /// # Errors
+    /// Fails unless it has 1 to 48 letters, digits, hyphens, underscores or dots, and starts with a letter or digit.
+    pub fn checked(self) -> Result<String, Problem> {
+        let is_valid = self.0.len() <= SOURCE_NAME_BYTES_MAX && self.0.starts_with(|c: char| c.is_ascii_alphanumeric());
+        SubscriptionName(self.0).checked().ok().filter(|_| is_valid).ok_or_else(|| {
+            let rule = "letters, digits, '-', '_' or '.', and start with a letter or digit";
+            Problem::parameter("name", format!("source name must be 1 to {SOURCE_NAME_BYTES_MAX} {rule}"))
+        })
+    }
 }
 
 impl SubscriptionName {

@@ -257,7 +257,19 @@ routes! {
     POST "/api/v1/subscriptions/{name}/discard" OPERATE DiscardDeadLetters { name: SubscriptionName, body: DiscardBody }
         -> NamedSubscription => subscriptions::discard;
 
-    /// List TAXII submissions
+    /// List the sources that the site polls, with their state
+    GET "/api/v1/sources" OPERATE ListSources {} -> SourceList => sources::list;
+
+    /// Add or replace a source
+    PUT "/api/v1/sources/{name}" ADMINISTER PutSource { name: SourceName, body: SourceRequest } -> SourceStatus => sources::put;
+
+    /// Remove a source, keeping its alerts
+    DELETE "/api/v1/sources/{name}" OPERATE RemoveSource { name: SourceName } -> SourceStatus => sources::remove;
+
+    /// Start a poll now. The source is `pending` until the poll has ended
+    POST "/api/v1/sources/{name}/run" OPERATE RunSource { name: SourceName } -> SourceStatus => sources::run;
+
+    /// List the submissions in the inbox
     GET "/api/v1/inbox" WRITE ListSubmissions {} -> Submissions => submissions::list;
 
     /// Get the drafts of a submission

@@ -9,7 +9,7 @@
 //! | CSAF 2.0 | yes, also 2.1 | [`export::csaf`] |
 //! | Lists of indicators | plain text and CSV | [`export::blocklist`] |
 //! | Free text | [`indicators::extract`] | |
-//! | CAP 1.2 and its Atom feed | | [`export::cap`] |
+//! | CAP 1.2 and its Atom feed | [`import::cap`], also 1.1 | [`export::cap`] |
 //! | vCard 4.0 | [`import::vcard`], also 2.1 and 3.0 | [`export::vcard`] |
 //! | iCalendar | | [`export::icalendar`] |
 //!
@@ -51,6 +51,8 @@
 pub mod export;
 pub mod import;
 pub mod indicators;
+pub mod reconciliation;
+pub mod origin;
 
 pub use import::{
     Catalogue, Format, ImportDefaults, ImportProblem, Imported, ImportedItem, Importer, ItemLocation, ProblemCause,

@@ -1,0 +1,226 @@
+//! The configuration and status of sources, which the site polls for alerts.
+
+use std::fmt;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use url::Url;
+use vatra_model::schema::enums::{Sector, Tlp};
+use vatra_model::{Class, WallMs};
+
+use crate::{Failure, SinkCreator};
+
+/// The protocol of a source.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum SourceKind {
+    /// The search API of a MISP server.
+    Misp,
+    /// A MISP feed: a directory with `manifest.json` and one file per event.
+    MispFeed,
+    /// A TAXII 2.1 collection.
+    Taxii,
+    /// A CSAF provider, or one of its directories or ROLIE feeds.
+    Csaf,
+    /// CISA's Known Exploited Vulnerabilities catalogue.
+    Kev,
+    /// An Atom or RSS feed of CAP messages.
+    Cap,
+}
+
+impl SourceKind {
+    /// All kinds of source.
+    pub const ALL: &[SourceKind] = &[
+        SourceKind::Misp,
+        SourceKind::MispFeed,
+        SourceKind::Taxii,
+        SourceKind::Csaf,
+        SourceKind::Kev,
+        SourceKind::Cap,
+    ];
+
+    /// Returns the name used in JSON.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            SourceKind::Misp => "misp",
+            SourceKind::MispFeed => "misp-feed",
+            SourceKind::Taxii => "taxii",
+            SourceKind::Csaf => "csaf",
+            SourceKind::Kev => "kev",
+            SourceKind::Cap => "cap",
+        }
+    }
+}
+
+/// The address of a source, and the policy for its items.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct SourceConfig {
+    /// The protocol.
+    pub kind: SourceKind,
+    /// URL of the server, feed, collection or catalogue.
+    pub url: String,
+    /// Credentials: a MISP API key, `user:password` or a bearer token. They are sent only to the origin of `url`.
+    pub secret: Option<String>,
+    /// PEM-encoded CA certificates to trust instead of the system's root certificates.
+    pub ca: Option<String>,
+    /// PEM-encoded client certificate and private key, for mutual TLS.
+    pub certificate: Option<String>,
+    /// URL of an HTTP proxy, optionally with credentials. By default, the node's `HTTPS_PROXY`, `HTTP_PROXY` and
+    /// `NO_PROXY` variables apply.
+    pub proxy: Option<String>,
+    /// Time between polls, from 1 second to 7 days. Defaults to 1 minute for CAP, 5 minutes for MISP servers and TAXII,
+    /// and 1 hour for the others.
+    pub interval_seconds: Option<u32>,
+    /// Time before which items are ignored. By default, everything that the source lists is imported.
+    pub since: Option<WallMs>,
+    /// The most restrictive TLP label that is imported. Labels stricter than green require an `audience`.
+    pub tlp: Tlp,
+    /// Members that can read the alerts. Groups are expanded when the source is added. Defaults to the whole federation.
+    pub audience: Option<Vec<String>>,
+    /// Label for items that have none. Without this and `audience`, such items are rejected.
+    pub unlabelled_tlp: Option<Tlp>,
+    /// Label that replaces a stricter one. This widens disclosure, and requires the source's consent.
+    pub relabel_tlp: Option<Tlp>,
+    /// Unknown markings that do not restrict sharing: ids of STIX marking definitions, or MISP tags.
+    #[serde(default)]
+    pub accepted_markings: Vec<String>,
+    /// Whether to import MISP events that their source has not published.
+    #[serde(default)]
+    pub include_unpublished: bool,
+    /// Sectors for items that specify none.
+    #[serde(default)]
+    pub sectors: Vec<Sector>,
+    /// Priority class for items that specify none.
+    pub class: Option<Class>,
+    /// Whether items wait in the inbox for review instead of being published.
+    #[serde(default)]
+    pub review: bool,
+}
+
+impl fmt::Debug for SourceConfig {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:?} from {}", self.kind, self.origin())
+    }
+}
+
+impl SourceConfig {
+    /// Returns the scheme, host and port of the source. The rest of the URL is omitted, because it may be secret.
+    #[must_use]
+    pub fn origin(&self) -> String {
+        Url::parse(&self.url).map(|url| url.origin().ascii_serialization()).unwrap_or_default()
+    }
+
+    /// Returns the configured time between polls, or the default for this kind of source.
+    #[must_use]
+    pub fn effective_interval_seconds(&self) -> u32 {
+        self.interval_seconds.unwrap_or(match self.kind {
+            SourceKind::Cap => 60,
+            SourceKind::Misp | SourceKind::Taxii => 300,
+            SourceKind::MispFeed | SourceKind::Csaf | SourceKind::Kev => 3600,
+        })
+    }
+}
+
+/// Request to add or replace a source.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct SourceRequest {
+    /// The settings.
+    pub source: SourceConfig,
+    /// Whether to replace an existing source with this name. The source is then read again from its start.
+    #[serde(default)]
+    pub replace: bool,
+}
+
+/// The number of items of one poll, by outcome.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct PollCounts {
+    /// Items that became new alerts.
+    pub new: u64,
+    /// Items whose alerts were updated.
+    pub updated: u64,
+    /// Items whose alerts were cancelled.
+    pub withdrawn: u64,
+    /// Items that were downloaded, but whose alerts were up to date.
+    pub unchanged: u64,
+    /// Items that were placed in the inbox.
+    pub submitted: u64,
+    /// Items that are unpublished, came from this federation, or whose alerts have ended or were erased.
+    pub skipped: u64,
+    /// Items that are invalid, or that the source's policy does not admit.
+    pub rejected: u64,
+}
+
+impl fmt::Display for PollCounts {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let PollCounts { new, updated, withdrawn, unchanged, submitted, skipped, rejected } = *self;
+        write!(f, "{new} new, {updated} updated, {unchanged} unchanged")?;
+        let others =
+            [(withdrawn, "withdrawn"), (submitted, "for review"), (skipped, "skipped"), (rejected, "rejected")];
+        others.iter().filter(|(count, _)| *count > 0).try_for_each(|(count, outcome)| write!(f, ", {count} {outcome}"))
+    }
+}
+
+/// An item that needs a person's attention, but does not stop its source.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct SourceProblem {
+    /// The item's external id, or its location. Empty if the source's label exceeds the client's clearance.
+    pub item: String,
+    /// Description of the problem. Empty under the same condition.
+    pub reason: String,
+    /// Time at which the problem was last encountered.
+    pub at: WallMs,
+}
+
+/// Status of a source. Secrets are omitted.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct SourceStatus {
+    /// Name of the source.
+    pub name: String,
+    /// Protocol of the source.
+    pub kind: SourceKind,
+    /// Scheme, host and port of the source.
+    pub origin: String,
+    /// Most restrictive TLP label that is imported.
+    pub tlp: Tlp,
+    /// Members that can read the alerts. Absent for the whole federation, or if this node cannot decrypt the settings.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub audience: Option<Vec<String>>,
+    /// Whether items wait in the inbox. Absent if this node cannot decrypt the settings.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub review: Option<bool>,
+    /// The node and token that created the source. The source pauses when either is revoked.
+    pub created_by: SinkCreator,
+    /// Name of the node that polls the source. Absent while it is paused, or if no reachable node can poll it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub polled_by: Option<String>,
+    /// Reason why the source is paused until an administrator adds it again.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub paused: Option<String>,
+    /// Whether the first poll, or a requested one, has not finished yet.
+    pub pending: bool,
+    /// Whether no reachable node is able to poll the source. `failing` gives this node's reason.
+    pub stalled: bool,
+    /// The failure of the last poll, if any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub failing: Option<Failure>,
+    /// Time at which the last successful poll ended.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_success: Option<WallMs>,
+    /// Time at which the next poll is due.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub next_poll: Option<WallMs>,
+    /// Outcome of the last poll, or the progress of a long one.
+    pub last_poll: PollCounts,
+    /// The latest problems with single items, oldest first. At most 10 are kept, each for 7 days.
+    pub problems: Vec<SourceProblem>,
+}
+
+/// The sources of the site.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct SourceList {
+    /// Sources, sorted by name.
+    pub items: Vec<SourceStatus>,
+}

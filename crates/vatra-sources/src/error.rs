@@ -1,0 +1,42 @@
+//! The error of a failed poll.
+
+use std::fmt::Display;
+use std::time::Duration;
+
+/// The reason why a poll failed. It contains neither credentials nor the path of the source's URL.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{reason}")]
+pub struct PollError {
+    /// Single-line description of the failure.
+    pub reason: String,
+    /// The delay that the server has requested with `Retry-After`.
+    pub retry_after: Option<Duration>,
+    /// Whether the source's index was read, and only some of its documents failed.
+    pub is_partial: bool,
+    /// Whether the same request is expected to fail again.
+    pub(crate) is_permanent: bool,
+}
+
+impl PollError {
+    /// Creates an error that a later attempt may not encounter.
+    pub fn temporary(reason: impl Display) -> PollError {
+        PollError { reason: reason.to_string(), retry_after: None, is_partial: false, is_permanent: false }
+    }
+
+    pub(crate) fn permanent(reason: impl Display) -> PollError {
+        PollError { is_permanent: true, ..PollError::temporary(reason) }
+    }
+
+    /// Names the document that the error concerns.
+    pub(crate) fn about(self, name: &str) -> PollError {
+        PollError { reason: format!("{name}: {}", self.reason), ..self }
+    }
+}
+
+/// The message of `serde_json` can quote the document, which may be restricted, so only the location is kept.
+impl From<serde_json::Error> for PollError {
+    fn from(error: serde_json::Error) -> PollError {
+        let problem = if error.is_data() { "unexpected JSON structure" } else { "invalid JSON" };
+        PollError::permanent(format!("{problem} at line {}, column {}", error.line(), error.column()))
+    }
+}

@@ -1,0 +1,329 @@
+//! One poll of a source.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde_json::{Map, Value, json};
+use tokio::time::Instant;
+use url::Url;
+use vatra_api_types::{SourceConfig, SourceKind};
+use vatra_formats::{Format, ImportDefaults, Imported, ImportedItem};
+use vatra_model::WallMs;
+use vatra_model::draft::DraftError;
+use vatra_model::schema::enums::Tlp;
+
+use crate::cursor::{Cursor, Key, UNDATED, Validator, fingerprint};
+use crate::document::{Document, parse_blocking};
+use crate::error::PollError;
+use crate::fetch::{Fetcher, Options, Response, join};
+use crate::index::{self, ENTRIES_MAX, Entry};
+use crate::taxii;
+
+/// Maximum polling interval: one week.
+const INTERVAL_SECONDS_MAX: u32 = 7 * 24 * 3600;
+/// Number of polls in which a document must be missing or malformed before it is skipped.
+const ATTEMPTS_MAX: u8 = 5;
+/// Number of consecutive temporary errors after which the server is assumed to be down.
+const CONSECUTIVE_ERRORS_MAX: usize = 3;
+/// Interval between checkpoints during a long poll.
+const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
+/// Number of events per page of a MISP search.
+const MISP_PAGE_EVENTS: usize = 500;
+
+/// The recipient of what a poll downloads.
+pub trait Consumer: Send {
+    /// Applies the items of a document durably. After an error, the poll ends and the next one offers them again.
+    fn apply(&mut self, document: Document) -> impl Future<Output = Result<(), PollError>> + Send;
+
+    /// Reports that the document `name` is skipped until its source changes it.
+    fn skip(&mut self, name: &str, reason: &str);
+
+    /// Saves the progress of a long poll.
+    fn checkpoint(&mut self, cursor: &Cursor) -> impl Future<Output = ()> + Send;
+}
+
+/// The entries of all indexes of a source, oldest first.
+struct Listing {
+    entries: Vec<Entry>,
+    /// The keys of `entries`, sorted.
+    keys: Vec<Key>,
+    validators: BTreeMap<u64, Validator>,
+}
+
+/// A validated source, with its connections.
+pub struct Source {
+    config: Arc<SourceConfig>,
+    defaults: Arc<ImportDefaults>,
+    fetcher: Fetcher,
+}
+
+impl Source {
+    /// Validates `config` without connecting. Blocks while it reads the system's root certificates.
+    ///
+    /// `federation` is as in [`ImportDefaults::federation`].
+    ///
+    /// # Errors
+    /// The error names the invalid field.
+    pub fn new(config: SourceConfig, federation: Option<String>) -> Result<Source, DraftError> {
+        if config.interval_seconds.is_some_and(|seconds| !(1..=INTERVAL_SECONDS_MAX).contains(&seconds)) {
+            return Err(DraftError::new("interval_seconds", "must be between 1 second and 7 days", "correct it"));
+        }
+        if config.tlp > Tlp::Green && config.audience.is_none() {
+            return Err(DraftError::new("audience", "is required when tlp is stricter than green", "add it"));
+        }
+        for (field, label) in [("unlabelled_tlp", config.unlabelled_tlp), ("relabel_tlp", config.relabel_tlp)] {
+            if label > Some(config.tlp) {
+                return Err(DraftError::new(field, "is stricter than the source's tlp", "raise tlp"));
+            }
+        }
+        if config.kind == SourceKind::Misp && config.secret.is_none() {
+            return Err(DraftError::new("secret", "is required for a MISP server", "provide an API key"));
+        }
+        let defaults = ImportDefaults {
+            unlabelled_tlp: config.unlabelled_tlp,
+            relabel_tlp: config.relabel_tlp,
+            sectors: config.sectors.clone(),
+            class: config.class,
+            audience: config.audience.clone(),
+            include_unpublished: config.include_unpublished,
+            accepted_markings: config.accepted_markings.clone(),
+            federation,
+            ..ImportDefaults::default()
+        };
+        Ok(Source { fetcher: Fetcher::new(&config)?, config: Arc::new(config), defaults: Arc::new(defaults) })
+    }
+
+    /// Passes everything that has changed since `cursor` to `consumer`, and updates `cursor`. `now` is the current time.
+    ///
+    /// # Errors
+    /// Fails if an index or a document cannot be downloaded or is malformed, or if `consumer` fails. `cursor` is valid
+    /// even then: it covers only the documents that were applied or skipped.
+    pub async fn poll(
+        &mut self,
+        cursor: &mut Cursor,
+        consumer: &mut impl Consumer,
+        now: WallMs,
+    ) -> Result<(), PollError> {
+        let listing = match self.config.kind {
+            SourceKind::Kev => return self.poll_catalogue(cursor, consumer).await,
+            SourceKind::Taxii => {
+                return taxii::poll(&mut self.fetcher, &self.defaults, self.config.since, cursor, consumer).await;
+            }
+            SourceKind::Misp => Some(self.search_misp(cursor).await?),
+            SourceKind::MispFeed | SourceKind::Csaf | SourceKind::Cap => self.read_indexes(cursor, consumer).await?,
+        };
+        let Some(listing) = listing else { return Ok(()) };
+        cursor.validators.clear();
+        let result = self.import_entries(&listing, cursor, consumer, now).await;
+        cursor.compact(&listing.keys, now);
+        result.map(|()| cursor.validators = listing.validators)
+    }
+
+    async fn poll_catalogue(&mut self, cursor: &mut Cursor, consumer: &mut impl Consumer) -> Result<(), PollError> {
+        let response = self.fetch_if_changed(self.fetcher.url.clone(), cursor).await?;
+        if response.is_unchanged {
+            return Ok(());
+        }
+        let validator = response.validator().map(|validator| (fingerprint(self.fetcher.url.as_str()), validator));
+        let mut document = Document::parse("catalogue", response.body, Format::Kev, &self.defaults).await?;
+        let added = |item: &Imported| match &item.result {
+            Ok(ImportedItem::Alert(draft)) => draft.effective,
+            _ => None,
+        };
+        let newest = document.items.iter().filter_map(added).max();
+        if let Some(since) = self.config.since {
+            document.items.retain(|item| added(item).is_none_or(|added| added >= since));
+            document.catalogue = None;
+        }
+        document.new_since = cursor.added_after.as_deref().and_then(WallMs::parse);
+        consumer.apply(document).await?;
+        cursor.validators = validator.into_iter().collect();
+        cursor.added_after = newest.map(|newest| newest.to_string());
+        Ok(())
+    }
+
+    async fn fetch_if_changed(&mut self, url: Url, cursor: &Cursor) -> Result<Response, PollError> {
+        let validator = cursor.validators.get(&fingerprint(url.as_str()));
+        self.fetcher.fetch(url, Options { validator, ..Options::default() }).await
+    }
+
+    async fn index_urls(&mut self) -> Result<Vec<Url>, PollError> {
+        let url = self.fetcher.url.clone();
+        let metadata = match self.config.kind {
+            SourceKind::MispFeed => return Ok(vec![self.fetcher.url_of("manifest.json")]),
+            SourceKind::Csaf if url.path() == "/" => self.fetcher.url_of(".well-known/csaf/provider-metadata.json"),
+            SourceKind::Csaf if url.path().ends_with("/provider-metadata.json") => url,
+            SourceKind::Csaf if url.path().ends_with('/') => return Ok(vec![self.fetcher.url_of("changes.csv")]),
+            _ => return Ok(vec![url]),
+        };
+        let about = |error: PollError| error.about("provider-metadata.json");
+        let (metadata, config) = (self.fetcher.fetch(metadata, Options::default()).await, self.config.clone());
+        parse_blocking(move || index::csaf_indexes(&config, &metadata?)).await.map_err(about)
+    }
+
+    /// Returns `None` if no index has changed.
+    async fn read_indexes(
+        &mut self,
+        cursor: &Cursor,
+        consumer: &mut impl Consumer,
+    ) -> Result<Option<Listing>, PollError> {
+        let about = |error: PollError| error.about("index");
+        let (urls, mut changed) = (self.index_urls().await?, None);
+        for url in &urls {
+            let response = self.fetch_if_changed(url.clone(), cursor).await.map_err(about)?;
+            if !response.is_unchanged {
+                changed = Some((url.clone(), response));
+                break;
+            }
+        }
+        if changed.is_none() {
+            return Ok(None);
+        }
+        // The cursor describes the union of the indexes, so the unchanged ones are needed too.
+        let (mut entries, mut validators) = (Vec::new(), BTreeMap::new());
+        for url in urls {
+            let id = fingerprint(url.as_str());
+            let response = match changed.take_if(|(known, _)| *known == url) {
+                Some((_, response)) => response,
+                None => self.fetcher.fetch(url, Options::default()).await.map_err(about)?,
+            };
+            validators.extend(response.validator().map(|validator| (id, validator)));
+            // The entries of a CAP feed can contain their messages instead of linking to them.
+            let feed = (self.config.kind == SourceKind::Cap).then(|| response.body.clone());
+            self.add_entries(response, &mut entries).await.map_err(about)?;
+            if let Some(feed) = feed {
+                consumer.apply(Document::parse("feed", feed, Format::Cap, &self.defaults).await?).await?;
+            }
+        }
+        self.listing(entries, validators).await.map(Some)
+    }
+
+    /// Lists the events of a MISP server without their attributes.
+    async fn search_misp(&mut self, cursor: &Cursor) -> Result<Listing, PollError> {
+        let mut filters = BTreeMap::<String, Vec<String>>::new();
+        for (name, value) in self.fetcher.url.query_pairs() {
+            filters.entry(name.into_owned()).or_default().push(value.into_owned());
+        }
+        let filter = |(name, values): (String, Vec<String>)| match &values[..] {
+            [value] => (name, json!(value)),
+            _ => (name, json!(values)),
+        };
+        let mut search = Value::Object(Map::from_iter(filters.into_iter().map(filter)));
+        (search["metadata"], search["limit"]) = (json!(true), json!(MISP_PAGE_EVENTS));
+        if !self.config.include_unpublished {
+            search["published"] = json!(true);
+        }
+        if let Some(since) = cursor.earliest().max(self.config.since) {
+            let field = if self.config.include_unpublished { "timestamp" } else { "publish_timestamp" };
+            search[field] = json!(since.0 / 1000);
+        }
+        let mut entries = Vec::new();
+        // `add_entries` bounds the number of pages.
+        for page in 1..=usize::MAX {
+            search["page"] = json!(page);
+            let response = self.rest_search(search.clone()).await.map_err(|error| error.about("search"))?;
+            self.add_entries(response, &mut entries).await.map_err(|error| error.about("search"))?;
+            if entries.len() != page * MISP_PAGE_EVENTS {
+                break;
+            }
+        }
+        self.listing(entries, BTreeMap::new()).await
+    }
+
+    async fn rest_search(&mut self, mut search: Value) -> Result<Response, PollError> {
+        search["returnFormat"] = json!("json");
+        let (mut url, body) = (self.fetcher.url_of("events/restSearch"), search.to_string());
+        url.set_query(None);
+        self.fetcher.fetch(url, Options { accept: Some("application/json"), body: Some(&body), validator: None }).await
+    }
+
+    async fn add_entries(&self, index: Response, entries: &mut Vec<Entry>) -> Result<(), PollError> {
+        let config = self.config.clone();
+        entries.extend(parse_blocking(move || index::entries(&config, &index)).await?);
+        if entries.len() > ENTRIES_MAX {
+            return Err(PollError::permanent(format!("lists more than {ENTRIES_MAX} documents")));
+        }
+        Ok(())
+    }
+
+    async fn listing(
+        &self,
+        mut entries: Vec<Entry>,
+        validators: BTreeMap<u64, Validator>,
+    ) -> Result<Listing, PollError> {
+        let since = self.config.since.map_or(0, |since| since.0);
+        parse_blocking(move || {
+            entries.retain(|entry| entry.key.0 >= since);
+            // Feeds list their newest entry first, which is the only order that undated entries have.
+            entries.reverse();
+            entries.sort_by_key(|entry| if entry.key.0 == UNDATED { Key(UNDATED, 0) } else { entry.key });
+            entries.dedup_by_key(|entry| entry.key);
+            let mut keys = Vec::from_iter(entries.iter().map(|entry| entry.key));
+            keys.sort_unstable();
+            Ok(Listing { entries, keys, validators })
+        })
+        .await
+    }
+
+    /// Imports the new entries, and then those that failed in earlier polls. A failed entry does not block the others.
+    async fn import_entries(
+        &mut self,
+        listing: &Listing,
+        cursor: &mut Cursor,
+        consumer: &mut impl Consumer,
+        now: WallMs,
+    ) -> Result<(), PollError> {
+        let new = Vec::from_iter(listing.entries.iter().filter(|entry| cursor.is_new(entry.key)));
+        let retries =
+            Vec::from_iter(cursor.retries().filter_map(|key| listing.entries.iter().find(|it| it.key == key)));
+        let (mut failure, mut saved_at) = (None, Instant::now());
+        for entries in [new, retries] {
+            let mut consecutive_errors = 0;
+            for entry in entries {
+                if saved_at.elapsed() >= CHECKPOINT_INTERVAL {
+                    cursor.compact(&listing.keys, now);
+                    consumer.checkpoint(cursor).await;
+                    saved_at = Instant::now();
+                }
+                let error = match self.read_entry(entry).await {
+                    Ok(document) => {
+                        consumer.apply(document).await?;
+                        cursor.complete(entry.key);
+                        consecutive_errors = 0;
+                        continue;
+                    }
+                    Err(error) if error.retry_after.is_some() => return Err(error.about(entry.name())),
+                    Err(error) => error,
+                };
+                let attempts = cursor.defer(entry.key, error.is_permanent);
+                if attempts >= Some(ATTEMPTS_MAX) {
+                    consumer.skip(entry.name(), &error.reason);
+                    cursor.complete(entry.key);
+                    continue;
+                }
+                consecutive_errors += usize::from(!error.is_permanent);
+                failure = Some(PollError { is_partial: true, ..error.about(entry.name()) });
+                if attempts.is_none() || consecutive_errors == CONSECUTIVE_ERRORS_MAX {
+                    break;
+                }
+            }
+        }
+        failure.map_or(Ok(()), Err)
+    }
+
+    async fn read_entry(&mut self, entry: &Entry) -> Result<Document, PollError> {
+        let response = match self.config.kind {
+            // Without a UUID, the search would return every event.
+            SourceKind::Misp if entry.link.is_empty() => return Err(PollError::permanent("the event has no UUID")),
+            SourceKind::Misp => self.rest_search(json!({"uuid": entry.link})).await?,
+            _ => self.fetcher.fetch(join(&entry.base, &entry.link)?, Options::default()).await?,
+        };
+        let format = match self.config.kind {
+            SourceKind::Csaf => Format::Csaf,
+            SourceKind::Cap => Format::Cap,
+            _ => Format::Misp,
+        };
+        Document::parse(entry.name(), response.body, format, &self.defaults).await
+    }
+}

@@ -1,0 +1,194 @@
+//! Polling of a TAXII 2.1 collection (sections 3.5 and 5.4).
+//!
+//! A report and its objects can be on different pages, or be added on different days. Pages are therefore joined before
+//! they are converted, and the objects that they refer to are requested by ID.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use serde::Deserialize;
+use serde_json::Value;
+use serde_json::value::RawValue;
+use url::Url;
+use vatra_formats::{Format, ImportDefaults};
+use vatra_model::WallMs;
+
+use crate::cursor::Cursor;
+use crate::document::{Document, parse_blocking};
+use crate::error::PollError;
+use crate::fetch::{Fetcher, Options, RESPONSE_BYTES_MAX};
+use crate::poll::Consumer;
+
+const MEDIA_TYPE: &str = "application/taxii+json;version=2.1";
+/// Number of objects requested per page.
+const PAGE_OBJECTS: &str = "1000";
+/// Maximum number of pages in one poll.
+const PAGES_MAX: usize = 10_000;
+/// Size in bytes at which the pages so far are imported.
+const BATCH_BYTES: usize = 16 << 20;
+/// Maximum number of referenced objects that are requested for one batch.
+const REFERENCES_MAX: usize = 20_000;
+/// Number of IDs in one request, which keeps its URL below 4 KiB.
+const IDS_PER_REQUEST: usize = 40;
+/// Number of times that references are followed: from a report to its objects, and from those to their markings.
+const REFERENCE_DEPTH: usize = 2;
+
+#[derive(Default, Deserialize)]
+struct Envelope {
+    more: Option<bool>,
+    next: Option<String>,
+    objects: Option<Vec<Box<RawValue>>>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Links {
+    id: String,
+    created_by_ref: Value,
+    object_refs: Vec<String>,
+    object_marking_refs: Vec<String>,
+}
+
+struct Page {
+    objects: Vec<(Box<RawValue>, Links)>,
+    has_more: bool,
+    next: Option<String>,
+    /// The time at which the last object was added, in the server's own precision.
+    last_added: Option<String>,
+}
+
+/// Objects that are converted together.
+#[derive(Default)]
+struct Batch {
+    /// The objects as JSON, separated by commas.
+    json: String,
+    /// IDs of the objects that are in the batch or have been requested.
+    known: BTreeSet<String>,
+    referenced: BTreeSet<String>,
+}
+
+impl Batch {
+    fn add(&mut self, object: &RawValue, links: Links) {
+        if !self.json.is_empty() {
+            self.json.push(',');
+        }
+        self.json.push_str(object.get());
+        self.known.insert(links.id);
+        let is_id =
+            |id: &String| id.len() <= 100 && id.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
+        let author = links.created_by_ref.as_str().map(str::to_owned);
+        self.referenced
+            .extend(links.object_refs.into_iter().chain(links.object_marking_refs).chain(author).filter(is_id));
+    }
+
+    /// Adds the referenced objects that the collection has.
+    async fn complete(&mut self, fetcher: &mut Fetcher) -> Result<(), PollError> {
+        let mut url = fetcher.url_of("objects/");
+        url.set_query(None);
+        for _ in 0..REFERENCE_DEPTH {
+            let missing = Vec::from_iter(self.referenced.difference(&self.known).take(REFERENCES_MAX).cloned());
+            self.known.extend(missing.iter().cloned());
+            for ids in missing.chunks(IDS_PER_REQUEST) {
+                let (filter, mut wanted, mut next) = (ids.join(","), BTreeSet::from_iter(ids), None);
+                while !wanted.is_empty() && self.json.len() < RESPONSE_BYTES_MAX {
+                    let page = match read_page(fetcher, &url, ("match[id]", Some(&filter)), next.as_deref()).await {
+                        // Support for this filter is optional, and some servers respond with 404 if nothing matches.
+                        Err(error) if error.is_permanent => break,
+                        page => page?,
+                    };
+                    let before = wanted.len();
+                    for (object, links) in page.objects {
+                        if wanted.remove(&links.id) {
+                            self.add(&object, links);
+                        }
+                    }
+                    next = page.next;
+                    if !page.has_more || wanted.len() == before {
+                        break;
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn into_document(self, defaults: &Arc<ImportDefaults>) -> Result<Document, PollError> {
+        let envelope = format!("{{\"objects\":[{}]}}", self.json).into_bytes();
+        Document::parse("collection", envelope, Format::Stix, defaults).await
+    }
+}
+
+async fn read_page(
+    fetcher: &mut Fetcher,
+    url: &Url,
+    (filter, value): (&str, Option<&str>),
+    next: Option<&str>,
+) -> Result<Page, PollError> {
+    let mut url = url.clone();
+    // A request with `next` must repeat the other parameters, and medallion fails if `limit` is not among them.
+    for (name, value) in [("limit", Some(PAGE_OBJECTS)), (filter, value), ("next", next)] {
+        url.query_pairs_mut().extend_pairs(value.map(|value| (name, value)));
+    }
+    let response = fetcher.fetch(url, Options { accept: Some(MEDIA_TYPE), ..Options::default() }).await?;
+    parse_blocking(move || {
+        let Envelope { more, next, objects } =
+            if response.body.is_empty() { Envelope::default() } else { serde_json::from_slice(&response.body)? };
+        let with_links = |object: Box<RawValue>| {
+            let links = serde_json::from_str(object.get()).unwrap_or_default();
+            (object, links)
+        };
+        let last_added = response.header("x-taxii-date-added-last");
+        Ok(Page {
+            objects: objects.into_iter().flatten().map(with_links).collect(),
+            has_more: more == Some(true),
+            next: next.filter(|next| !next.is_empty()),
+            last_added: last_added.filter(|time| time.len() <= 40 && WallMs::parse(time).is_some()).map(str::to_owned),
+        })
+    })
+    .await
+}
+
+/// Imports the objects that were added after the cursor, or after `since` in the first poll.
+pub(crate) async fn poll(
+    fetcher: &mut Fetcher,
+    defaults: &Arc<ImportDefaults>,
+    since: Option<WallMs>,
+    cursor: &mut Cursor,
+    consumer: &mut impl Consumer,
+) -> Result<(), PollError> {
+    let url = fetcher.url_of("objects/");
+    let mut added_after = cursor.added_after.clone().or_else(|| since.map(|since| since.to_string()));
+    let (mut batch, mut next, mut last_added) = (Batch::default(), None, None);
+    for number in 1..=PAGES_MAX {
+        let page = read_page(fetcher, &url, ("added_after", added_after.as_deref()), next.as_deref()).await?;
+        if !page.objects.is_empty() {
+            last_added = page.last_added.or(last_added);
+        }
+        for (object, links) in page.objects {
+            batch.add(&object, links);
+        }
+        if !batch.json.is_empty() && (!page.has_more || batch.json.len() >= BATCH_BYTES || number == PAGES_MAX) {
+            batch.complete(fetcher).await?;
+            consumer.apply(std::mem::take(&mut batch).into_document(defaults).await?).await?;
+            // The next page can have further objects with the same time.
+            if let Some(time) = last_added.as_deref().and_then(WallMs::parse).filter(|_| page.has_more) {
+                cursor.added_after = Some(WallMs(time.0.saturating_sub(1)).to_string());
+                consumer.checkpoint(cursor).await;
+            }
+        }
+        if !page.has_more {
+            cursor.added_after = last_added.or(cursor.added_after.take());
+            return Ok(());
+        }
+        next = page.next;
+        if next.is_none() {
+            if last_added.is_none() || last_added == added_after {
+                return Err(PollError::permanent(
+                    "the server has more objects, but gives no position to continue from",
+                ));
+            }
+            added_after.clone_from(&last_added);
+        }
+    }
+    Err(PollError::temporary(format!("the collection has more than {PAGES_MAX} pages; the next poll continues")))
+}
