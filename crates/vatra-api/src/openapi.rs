@@ -77,7 +77,7 @@ fn operation(route: &Route, schemas: &mut Schemas) -> Value {
 
 fn tag(path: &str) -> &str {
     match path.strip_prefix("/api/v1/").unwrap_or(path).trim_start_matches('/').split(['/', '.']).next() {
-        Some("alerts" | "inbox") => "alerts",
+        Some("alerts" | "inbox" | "sources") => "alerts",
         Some("contacts" | "roster") => "contacts",
         Some("stream" | "subscriptions") => "stream",
         Some("links") => "drills",

@@ -16,6 +16,7 @@ pub(crate) mod node;
 mod pages;
 pub(crate) mod quarantine;
 mod records;
+pub(crate) mod sources;
 pub(crate) mod streams;
 pub(crate) mod submissions;
 pub(crate) mod subscriptions;

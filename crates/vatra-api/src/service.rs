@@ -7,6 +7,7 @@ mod caller;
 mod desk;
 mod node;
 mod records;
+mod sources;
 mod subscriptions;
 mod threads;
 
@@ -17,6 +18,7 @@ pub use caller::*;
 pub use desk::*;
 pub use node::*;
 pub use records::*;
+pub use sources::*;
 pub use subscriptions::*;
 pub use threads::*;
 
@@ -35,6 +37,7 @@ pub trait Service:
     + ErasureService
     + ExerciseService
     + QuarantineService
+    + SourceService
     + SubscriptionService
     + AuditService
     + Send
@@ -57,6 +60,7 @@ impl<S> Service for S where
         + ErasureService
         + ExerciseService
         + QuarantineService
+        + SourceService
         + SubscriptionService
         + AuditService
         + Send

@@ -21,6 +21,7 @@ mod records;
 mod roster;
 mod sealing;
 mod sinks;
+mod sources;
 mod stopped;
 
 pub(crate) use self::facts::{
@@ -59,6 +60,7 @@ pub(crate) fn diagnose(facts: &Facts) -> Diagnosis {
     sealing::check(&facts.sealing, &mut findings);
     sinks::check(&facts.subscriptions, &mut findings);
     sinks::check_site_state(facts, &mut findings);
+    sources::check(&facts.sources, &mut findings);
     if facts.lacks_site_quorum && !facts.is_in_grace_period() {
         let message =
             "this node cannot reach a majority of its site; alerts and streams still work, but claims are rejected";

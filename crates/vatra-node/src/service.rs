@@ -9,6 +9,7 @@ mod audiences;
 mod audit_sinks;
 mod auditing;
 mod bundles;
+mod cap_chains;
 mod doctor;
 mod duty_desk;
 mod incidents;
@@ -27,6 +28,7 @@ mod sink_changes;
 mod sinks;
 mod site;
 pub(crate) mod source;
+mod sources;
 mod status;
 mod subscriptions;
 
@@ -99,6 +101,7 @@ struct Inner {
     opened: Mutex<BTreeMap<String, u64>>,
     sinks: SinkInspector,
     store_id: StoreId,
+    source_events: Mutex<archive::SourceEvents>,
     bundles: Arc<Bundles>,
     attention: attention::AttentionCache,
 }
@@ -126,6 +129,7 @@ impl NodeService {
             opened: Mutex::default(),
             sinks: SinkInspector::new(&config),
             store_id: node.store_id,
+            source_events: Mutex::default(),
             bundles: Arc::new(Bundles::new(node.shared.clone(), running.clone())),
             attention: Default::default(),
             config: running,

@@ -12,7 +12,7 @@ use vatra_api_types::routes::{
 use vatra_api_types::{Diagnosis, Logs, Problem, Raw, ReloadResult, StatusResponse, StreamsStatus};
 use vatra_model::Seq;
 
-use self::metrics::{Format, sink_metrics, status_metrics};
+use self::metrics::{Format, sink_metrics, source_metrics, status_metrics};
 use crate::context::Call;
 use crate::response::{Handled, JSON, Reply};
 use crate::service::{LogsQuery, Service};
@@ -64,7 +64,8 @@ pub(crate) async fn metrics<S: Service>(call: Call<S>, _: ReadMetrics) -> Handle
     // Serve the registered metrics even if the node cannot report its status.
     let status = call.service().status(&call.caller).await.map(|status| status_metrics(&status)).unwrap_or_default();
     let format = Format::negotiate(call.request.headers());
-    let text = format.encode(&[&shared.registry, &status, &sink_metrics(call.service().subscriptions())]);
+    let (sinks, sources) = (sink_metrics(call.service().subscriptions()), source_metrics(call.service().sources()));
+    let text = format.encode(&[&shared.registry, &status, &sinks, &sources]);
     Ok(Reply::encoded(format.media_type(), text.map_err(|_| Problem::fault("failed to encode metrics"))?))
 }
 

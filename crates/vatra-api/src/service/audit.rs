@@ -35,7 +35,7 @@ pub const ANONYMOUS: &str = "anonymous";
 /// An audit log entry for a privileged or state-changing action.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct AuditEvent {
-    /// Actor: `token NAME`, `user NAME`, `member CODE`, `sink NAME`, `anonymous` or `node`.
+    /// Actor: `token NAME`, `user NAME`, `member CODE`, `sink NAME`, `source NAME`, `anonymous` or `node`.
     pub actor: String,
     /// Name of the API operation or command.
     pub action: String,
@@ -65,7 +65,7 @@ impl AuditEvent {
     #[must_use]
     pub fn label_change(caller: &Caller, record: RecordId, from: Tlp, to: Tlp, outcome: &'static str) -> AuditEvent {
         let subjects = vec![record.to_string(), format!("from={from}"), format!("to={to}")];
-        AuditEvent { outcome, ..AuditEvent::done(format!("token {}", caller.name()), "changeLabel", subjects) }
+        AuditEvent { outcome, ..AuditEvent::done(caller.actor(), "changeLabel", subjects) }
     }
 }
 

@@ -11,6 +11,9 @@ use vatra_model::schema::enums::Tlp;
 
 use crate::service::ANONYMOUS;
 
+/// Prefix of the name under which a source acts.
+const SOURCE_PREFIX: &str = "source ";
+
 /// The identity and permissions of an authenticated API client.
 #[derive(Clone, Debug)]
 pub struct Caller {
@@ -31,6 +34,12 @@ impl Caller {
         Caller { name: name.into(), role, clearance, may_address: None, exercises: false, token: None, source: None }
     }
 
+    /// Creates the identity under which the node imports the items of the source `name`.
+    #[must_use]
+    pub fn of_source(name: &str, clearance: Tlp) -> Caller {
+        Caller::new(&format!("{SOURCE_PREFIX}{name}"), Role::Contributor, clearance)
+    }
+
     /// Returns the token's configured name.
     #[must_use]
     pub fn name(&self) -> &str {
@@ -40,7 +49,11 @@ impl Caller {
     /// Returns the client's name as an actor in the audit log.
     #[must_use]
     pub fn actor(&self) -> String {
-        if self.name.is_empty() { ANONYMOUS.to_owned() } else { format!("token {}", self.name) }
+        match &*self.name {
+            "" => ANONYMOUS.to_owned(),
+            name if self.token.is_none() && name.starts_with(SOURCE_PREFIX) => name.to_owned(),
+            name => format!("token {name}"),
+        }
     }
 
     /// Returns the address from which the client connected, or `None` outside a request.

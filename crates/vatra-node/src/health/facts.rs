@@ -80,6 +80,8 @@ pub(crate) struct Facts {
     pub quota: super::QuotaFacts,
     /// The site's named subscriptions. Empty for a stopped node.
     pub subscriptions: Vec<vatra_api_types::NamedSubscription>,
+    /// The site's sources. Empty for a stopped node.
+    pub sources: Vec<vatra_api_types::SourceStatus>,
     /// Active drills.
     pub cuts: Vec<CutStatus>,
     /// Configuration warnings.

@@ -148,6 +148,7 @@ fn collect_facts(config: NodeConfig, stored: Option<StoppedStore>, exists: bool)
         quota: Default::default(),
         sealing: SealingFacts::default(),
         subscriptions: Vec::new(),
+        sources: Vec::new(),
     }
 }
 

@@ -109,6 +109,7 @@ fn healthy() -> Facts {
         quota: Default::default(),
         sealing: SealingFacts::default(),
         subscriptions: Vec::new(),
+        sources: Vec::new(),
     }
 }
 

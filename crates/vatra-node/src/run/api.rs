@@ -1,4 +1,4 @@
-//! Startup and shutdown of the node's HTTP API, subscription hub and sinks.
+//! Startup and shutdown of the node's HTTP API, subscription hub, sinks and sources.
 
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
@@ -97,8 +97,8 @@ impl ApiTask {
         let node = Origin { member: config.member, node: config.certificate.certificate().key };
         let limits = HubConfig { subscribers_max: config.limits.subscribers, ..HubConfig::default() };
         let hub = Hub::start(Arc::new(source), node, limits);
-        let sinks = tokio::spawn(service.clone().run_sinks(hub.clone()));
-        let api = Api::new(service, hub.clone(), api_config(&config), metrics, Arc::new(registry));
+        let api = Api::new(service.clone(), hub.clone(), api_config(&config), metrics, Arc::new(registry));
+        let sinks = tokio::spawn(service.run_sinks(hub.clone(), api.clone()));
         let stop = watch::Sender::new(false);
         let server = ServerConfig { drain_timeout: DRAIN_TIMEOUT, ..ServerConfig::default() };
         let mut servers = JoinSet::new();

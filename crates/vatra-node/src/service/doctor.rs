@@ -1,7 +1,7 @@
 //! Collection of diagnostic facts from a running node.
 
 use prometheus_client::metrics::counter::Counter;
-use vatra_api::SubscriptionService;
+use vatra_api::{SourceService, SubscriptionService};
 use vatra_api_types::{Diagnosis, ServiceError};
 use vatra_model::schema::enums::Tlp;
 use vatra_model::{Incarnation, LogId, NodeKey, Seq, WallMs};
@@ -169,6 +169,7 @@ impl NodeService {
             records_near_limit: Vec::new(),
             search_problem: shared.search.problem(),
             subscriptions: self.subscriptions(),
+            sources: self.sources(),
             sealing: SealingFacts::of(&config.sealing, replica.member, trust.charter()),
         }
     }

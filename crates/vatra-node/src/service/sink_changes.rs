@@ -8,10 +8,12 @@ use vatra_sinks::{Failure, Report, SinkConfig};
 use vatra_site::{Deliverer, Subscription};
 
 use super::NodeService;
+use super::sources::source_name;
 use super::subscriptions::{Update, report};
-use crate::site::sink_trust::Settings;
+use crate::site::sink_trust::{Connector, ConnectorKind, Settings};
 
-const USE_READING_NODE: &str = "send the request to a node of this site that has the member's current sealing key";
+pub(super) const USE_READING_NODE: &str =
+    "send the request to a node of this site that has the member's current sealing key";
 
 /// Returns the name, destinations and clearance of a sink, for the audit log. A URL's path is omitted, because it is
 /// often secret.
@@ -20,7 +22,7 @@ pub(super) fn audit_subjects(name: &str, config: &SinkConfig) -> Vec<String> {
     [name.to_owned()].into_iter().chain(destinations).chain([format!("tlp={}", config.tlp.as_str())]).collect()
 }
 
-fn forbidden(detail: impl Into<String>) -> ServiceError {
+pub(super) fn forbidden(detail: impl Into<String>) -> ServiceError {
     ServiceError::new(ServiceErrorKind::NotCleared, detail)
 }
 
@@ -52,7 +54,10 @@ impl NodeService {
     pub(super) fn check_may_change(&self, name: &str, known: &Subscription) -> Result<(), ServiceError> {
         let is_local = Settings::of(known).sink.is_some_and(|sink| sink.is_local);
         if known.is_sink() && !is_local && self.sink_authority().current_key().is_none() {
-            let detail = format!("sink {name} can receive sealed records, and this node lacks the current sealing key");
+            let detail = match source_name(name) {
+                Some(name) => format!("source {name} is encrypted, and this node lacks the current sealing key"),
+                None => format!("sink {name} can receive sealed records, and this node lacks the current sealing key"),
+            };
             return Err(forbidden(detail).with_field("name").with_remedy(USE_READING_NODE));
         }
         Ok(())
@@ -65,7 +70,7 @@ impl NodeService {
         name: &str,
         sink: &mut Subscription,
         filter: Vec<String>,
-        config: &SinkConfig,
+        config: &Connector,
     ) -> Result<(), ServiceError> {
         let authority = self.sink_authority();
         let token = authority.config.api.tokens.iter().find(|token| token.name == caller.name());
@@ -109,14 +114,14 @@ impl NodeService {
         match action {
             SubscriptionAction::Pause if inspection.hold.is_some() => Ok(Update::Keep),
             SubscriptionAction::Resume => {
-                let config = inspection.opened.as_ref().ok_or_else(cannot_open)?.config();
+                let config = inspection.opened.as_ref().and_then(|opened| opened.config()).ok_or_else(cannot_open)?;
                 if caller.role() < Role::Admin || caller.clearance() < config.tlp {
                     let remedy = format!("use an admin token that is cleared for tlp {}", config.tlp.as_str());
                     return Err(forbidden(format!("sink {name} needs approval: {reason}")).with_remedy(remedy));
                 }
                 self.check_new_sink(config)?;
                 new.is_unconfirmed = false;
-                self.create_sink(caller, name, &mut new, inspection.settings.filter.clone(), config)?;
+                self.create_sink(caller, name, &mut new, inspection.settings.filter.clone(), &config.into())?;
                 self.audit_sink(caller, "approveSink", name, config);
                 Ok(Update::Put(Box::new(new)))
             }
@@ -129,6 +134,7 @@ impl NodeService {
     pub(super) fn describe_sink(&self, name: &str, sink: &Subscription) -> Option<(SinkStatus, Option<String>)> {
         let inspection = sink.is_sink().then(|| self.inspect_sink(name, sink))?;
         let summary = inspection.settings.sink.clone()?;
+        let ConnectorKind::Sink(kind) = summary.kind else { return None };
         let deliverer = self.inner.shared.site.deliverer(name);
         // After a key rotation, the creator has a version with its new key before the other nodes do.
         let hold = inspection.hold.clone().filter(|_| deliverer != Deliverer::Outdated);
@@ -150,7 +156,7 @@ impl NodeService {
             Deliverer::NoCandidate | Deliverer::Outdated | Deliverer::Undecided | Deliverer::Unconfirmed => None,
         };
         let status = SinkStatus {
-            kind: summary.kind,
+            kind,
             receiver: summary.receiver,
             tlp: summary.tlp,
             audit: summary.audit,

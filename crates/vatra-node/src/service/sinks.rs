@@ -2,7 +2,7 @@
 //! checkpoints their progress in the site's replicated state.
 //!
 //! Alerts must never wait for a quorum, so each partition of a site selects its own node. A receiver may then get
-//! duplicate events (ADR 0061).
+//! duplicate events (ADR 0061). Sources are scheduled in the same way.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep};
 use tracing::Instrument;
-use vatra_api::AuditEvent;
+use vatra_api::{Api, AuditEvent};
 use vatra_model::schema::enums::Tlp;
 use vatra_sinks::{Progress, Sink, SinkConfig, SinkStopReason};
 use vatra_site::{Deliverer, Subscription};
@@ -21,6 +21,7 @@ use vatra_stream::{Cursor, Filter, Hub, ResumePoint, Start};
 
 use super::NodeService;
 use super::sink_changes::audit_subjects;
+use super::sources::source_name;
 use super::subscriptions::report;
 use crate::site::sink_trust::{Inspection, ROLLED_BACK, Settings, SinkAuthority};
 
@@ -46,7 +47,7 @@ impl NodeService {
 
     /// Starts and stops sinks as they change and as nodes come and go. Never returns; dropping the future stops the
     /// sinks.
-    pub(crate) async fn run_sinks(self, hub: Hub) {
+    pub(crate) async fn run_sinks(self, hub: Hub, api: Api<NodeService>) {
         let site = &self.inner.shared.site;
         let (mut changes, mut offers, mut config) =
             (site.subscription_changes(), site.offer_changes(), self.inner.config.clone());
@@ -60,7 +61,7 @@ impl NodeService {
                 // A changed sink has a new generation, so it gets a new task.
                 let id = (name.clone(), sink.version.generation);
                 let task = stale.remove(&id).filter(|task| !task.is_finished());
-                let is_audit = inspection.opened.as_ref().is_some_and(|opened| opened.config().audit);
+                let is_audit = inspection.opened.as_ref().and_then(|opened| opened.config()).is_some_and(|it| it.audit);
                 let is_wanted = match site.deliverer(&name) {
                     Deliverer::Me => true,
                     Deliverer::Undecided => task.is_some() && inspection.rank > 0,
@@ -71,9 +72,15 @@ impl NodeService {
                     }
                 };
                 if is_wanted {
-                    let span = tracing::warn_span!("sink", name);
-                    let start =
-                        || tasks.spawn(self.clone().run_sink(hub.clone(), name, sink, inspection).instrument(span));
+                    let span = match source_name(&name) {
+                        Some(name) => tracing::warn_span!("source", name),
+                        None => tracing::warn_span!("sink", name),
+                    };
+                    let start = || {
+                        tasks.spawn(
+                            self.clone().run_sink(hub.clone(), api.clone(), name, sink, inspection).instrument(span),
+                        )
+                    };
                     running.insert(id, task.unwrap_or_else(start));
                 } else {
                     stale.extend(task.map(|task| (id, task)));
@@ -81,6 +88,9 @@ impl NodeService {
             }
             for ((name, _), task) in stale {
                 task.abort();
+                if source_name(&name).is_some() {
+                    continue;
+                }
                 self.clean_up_audit_sink(&name);
                 self.inner.shared.audit.record(AuditEvent::done("node".into(), "stopSink", vec![name]));
             }
@@ -128,13 +138,23 @@ impl NodeService {
     }
 
     /// Returns the sink `name` if it is still in `generation`.
-    fn sink_in_generation(&self, name: &str, generation: u64) -> Option<Subscription> {
+    pub(super) fn sink_in_generation(&self, name: &str, generation: u64) -> Option<Subscription> {
         self.find_subscription(name).ok().filter(|sink| sink.version.generation == generation)
     }
 
-    async fn run_sink(self, hub: Hub, name: String, subscription: Subscription, inspection: Arc<Inspection>) {
-        let Some(config) = inspection.opened.as_ref().map(|opened| opened.config()) else { return };
-        let generation = subscription.version.generation;
+    async fn run_sink(
+        self,
+        hub: Hub,
+        api: Api<NodeService>,
+        name: String,
+        subscription: Subscription,
+        inspection: Arc<Inspection>,
+    ) {
+        let (opened, generation) = (inspection.opened.as_ref(), subscription.version.generation);
+        if let Some(config) = opened.and_then(|opened| opened.source()) {
+            return self.poll_source(&api, &name, generation, config).await;
+        }
+        let Some(config) = opened.and_then(|opened| opened.config()) else { return };
         let mut subjects = audit_subjects(&name, config);
         subjects.extend(
             inspection.settings.sink.iter().map(|sink| format!("creator={}@{}", sink.token, inspection.creator)),

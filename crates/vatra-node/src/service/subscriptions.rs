@@ -11,6 +11,7 @@ use vatra_site::{Command, Outcome, SETTINGS_BYTES_MAX, SUBSCRIPTIONS_MAX, Stream
 use vatra_stream::{Cursor, KeyTag, Start};
 
 use super::site::outcome_error;
+use super::sources::source_name;
 use super::{NodeService, shutdown_error, store_read_error};
 use crate::runtime::clock::wall;
 use crate::site::StreamPoint;
@@ -40,7 +41,8 @@ pub(super) fn successor(known: Option<&Subscription>, version: Version, place: &
 impl SubscriptionService for NodeService {
     fn subscriptions(&self) -> Vec<NamedSubscription> {
         let all = self.inner.shared.site.read(|state| state.subscriptions.clone());
-        all.iter().map(|(name, subscription)| self.describe(name, subscription)).collect()
+        let subscriptions = all.iter().filter(|(name, _)| source_name(name).is_none());
+        subscriptions.map(|(name, subscription)| self.describe(name, subscription)).collect()
     }
 
     async fn put_subscription(
@@ -82,7 +84,7 @@ impl SubscriptionService for NodeService {
                 new.paused = None;
             }
             match &request.sink {
-                Some(config) => self.create_sink(caller, &name, &mut new, request.filter.clone(), config)?,
+                Some(config) => self.create_sink(caller, &name, &mut new, request.filter.clone(), &config.into())?,
                 None => {
                     let settings =
                         Settings { filter: request.filter.clone(), token: request.token.clone(), sink: None };
@@ -219,7 +221,7 @@ impl NodeService {
     /// Returns whether `known` has exactly the settings in `request`.
     fn has_settings(&self, name: &str, known: &Subscription, request: &SubscriptionRequest) -> bool {
         let (settings, inspection) = (Settings::of(known), known.is_sink().then(|| self.inspect_sink(name, known)));
-        let config = inspection.as_ref().and_then(|inspection| Some(inspection.opened.as_ref()?.config()));
+        let config = inspection.as_ref().and_then(|inspection| inspection.opened.as_ref()?.config());
         (&settings.filter, &settings.token, config) == (&request.filter, &request.token, request.sink.as_ref())
     }
 
@@ -304,7 +306,7 @@ impl NodeService {
 
     /// Changes a subscription with compare-and-swap. `change` receives the current subscription and the next version.
     /// Returns the resulting subscription, or its last state if it was removed.
-    async fn update(
+    pub(super) async fn update(
         &self,
         name: &str,
         change: impl Fn(Option<&Subscription>, Version) -> Result<Update, ServiceError>,
@@ -320,7 +322,7 @@ impl NodeService {
                     (Command::Remove { name: name.to_owned(), based_on, generation: version.generation }, known)
                 }
                 Update::Put(new) => {
-                    check_size(&new)?;
+                    check_size(name, &new)?;
                     (Command::Put { name: name.to_owned(), based_on, new: new.clone() }, Some(*new))
                 }
             };
@@ -376,15 +378,16 @@ impl NodeService {
     }
 }
 
-fn check_size(subscription: &Subscription) -> Result<(), ServiceError> {
+fn check_size(name: &str, subscription: &Subscription) -> Result<(), ServiceError> {
     let bytes = subscription.settings.len() + subscription.secret.len();
     if bytes <= SETTINGS_BYTES_MAX {
         return Ok(());
     }
+    let field = if subscription.is_sink() { "sink" } else { "filter" };
     Err(ServiceError::new(ServiceErrorKind::Invalid, format!("the settings are too large: {bytes} bytes"))
-        .with_field(if subscription.is_sink() { "sink" } else { "filter" })
+        .with_field(source_name(name).map_or(field, |_| "source"))
         .with_limit(SETTINGS_BYTES_MAX as u64)
-        .with_remedy("use fewer certificates or filter conditions"))
+        .with_remedy("use fewer certificates or filter conditions, or a shorter template"))
 }
 
 fn exists_error(name: &str) -> ServiceError {

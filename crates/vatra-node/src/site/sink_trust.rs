@@ -8,6 +8,8 @@
 //!   the version and the paused state, so a node without the key can neither replay nor resume a sink.
 //! - A relay-only node encrypts its sinks for itself. No other node delivers such a *local* sink, and it never receives
 //!   sealed records.
+//!
+//! Sources are protected in the same way, and count as sinks in this module (ADR 0084).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -17,6 +19,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use vatra_api_types::{SourceConfig, SourceKind};
 use vatra_model::certificate::SignedCertificate;
 use vatra_model::schema::enums::Tlp;
 use vatra_model::{Public, WallMs, codec};
@@ -60,10 +63,32 @@ impl Settings {
     }
 }
 
+/// The secret configuration of a sink or source. The two have no kind in common, so the encoding needs no tag.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(untagged)]
+pub(crate) enum Connector {
+    Sink(Box<SinkConfig>),
+    Source(Box<SourceConfig>),
+}
+
+impl From<&SinkConfig> for Connector {
+    fn from(config: &SinkConfig) -> Connector {
+        Connector::Sink(Box::new(config.clone()))
+    }
+}
+
+/// The protocol of a [`Connector`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(untagged)]
+pub(crate) enum ConnectorKind {
+    Sink(SinkKind),
+    Source(SourceKind),
+}
+
 /// The description of a sink without its secrets.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SinkSummary {
-    pub(crate) kind: SinkKind,
+    pub(crate) kind: ConnectorKind,
     pub(crate) receiver: String,
     pub(crate) tlp: Tlp,
     /// Whether the sink receives the audit log instead of records.
@@ -81,7 +106,7 @@ pub(crate) struct SinkSummary {
 
 /// A sink that this node has decrypted and authenticated.
 pub(crate) struct OpenedSink {
-    config: SinkConfig,
+    config: Connector,
     /// The creator's signature, followed by the encoded configuration.
     signed: Vec<u8>,
     /// The public sealing key under which the sink is encrypted, or `None` for a local sink.
@@ -91,8 +116,14 @@ pub(crate) struct OpenedSink {
 }
 
 impl OpenedSink {
-    pub(crate) fn config(&self) -> &SinkConfig {
-        &self.config
+    /// Returns the configuration of a sink, or `None` for a source.
+    pub(crate) fn config(&self) -> Option<&SinkConfig> {
+        if let Connector::Sink(config) = &self.config { Some(config) } else { None }
+    }
+
+    /// Returns the configuration of a source, or `None` for a sink.
+    pub(crate) fn source(&self) -> Option<&SourceConfig> {
+        if let Connector::Source(config) = &self.config { Some(config) } else { None }
     }
 }
 
@@ -155,14 +186,18 @@ impl SinkAuthority {
         name: &str,
         sink: &mut Subscription,
         filter: Vec<String>,
-        config: &SinkConfig,
+        config: &Connector,
         token: &TokenConfig,
     ) {
+        let (kind, receiver, tlp, audit) = match config {
+            Connector::Sink(sink) => (ConnectorKind::Sink(sink.kind), sink.receiver(), sink.tlp, sink.audit),
+            Connector::Source(source) => (ConnectorKind::Source(source.kind), source.origin(), source.tlp, false),
+        };
         let summary = SinkSummary {
-            kind: config.kind,
-            receiver: config.receiver(),
-            tlp: config.tlp,
-            audit: config.audit,
+            kind,
+            receiver,
+            tlp,
+            audit,
             is_local: self.current_key().is_none(),
             certificate: String::new(),
             token: token.name.clone(),
@@ -177,7 +212,7 @@ impl SinkAuthority {
         name: &str,
         sink: &mut Subscription,
         mut settings: Settings,
-        config: &SinkConfig,
+        config: &Connector,
         key: Option<[u8; 32]>,
     ) {
         if let Some(summary) = &mut settings.sink {
@@ -323,7 +358,7 @@ impl SinkAuthority {
             return Some("it was written with a sealing key that has been replaced".to_owned());
         }
         let allowed = self.config.allowed_destinations.as_ref()?;
-        vatra_sinks::check_destinations(opened.config(), allowed)
+        vatra_sinks::check_destinations(opened.config()?, allowed)
             .err()
             .map(|error| format!("{} {}", error.field, error.problem))
     }

@@ -8,7 +8,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::Registry;
-use vatra_api_types::{NamedSubscription, Reachability, ReplicationLag, Status};
+use vatra_api_types::{NamedSubscription, Reachability, ReplicationLag, SourceStatus, Status};
 
 /// Builds a registry with the current state of the site's sinks.
 pub(crate) fn sink_metrics(subscriptions: Vec<NamedSubscription>) -> Registry {
@@ -34,6 +34,25 @@ pub(crate) fn sink_metrics(subscriptions: Vec<NamedSubscription>) -> Registry {
             family.get_or_create(&[("sink", name.clone())]).set(value);
         }
     }
+    registry
+}
+
+/// Builds a registry with the current state of the site's sources.
+pub(crate) fn source_metrics(sources: Vec<SourceStatus>) -> Registry {
+    let mut registry = Registry::with_prefix("vatra_source");
+    let mut register = |name: &str, help: &str, value: fn(&SourceStatus) -> u64| {
+        let family = Family::<[(&str, String); 1], Gauge>::default();
+        for source in &sources {
+            family.get_or_create(&[("source", source.name.clone())]).set(value(source).cast_signed());
+        }
+        registry.register(name, help, family);
+    };
+    register("failing", "1 if the last poll failed or no node can poll the source", |it| it.failing.is_some().into());
+    register("paused", "1 if the source is paused", |it| it.paused.is_some().into());
+    register("problems", "Recent items that were rejected or need a decision", |it| it.problems.len() as u64);
+    register("last_success_timestamp_seconds", "Unix time of the last successful poll", |it| {
+        it.last_success.map_or(0, |at| at.0 / 1000)
+    });
     registry
 }
 

@@ -18,6 +18,24 @@ fn no_site<T>() -> Result<T, ServiceError> {
     Err(ServiceError::new(ServiceErrorKind::Unavailable, "the fake node has no site"))
 }
 
+impl SourceService for super::Node {
+    fn sources(&self) -> Vec<SourceStatus> {
+        Vec::new()
+    }
+
+    async fn put_source(&self, _: &Caller, _: String, _: SourceRequest) -> Result<SourceStatus, ServiceError> {
+        no_site()
+    }
+
+    async fn run_source(&self, _: String) -> Result<SourceStatus, ServiceError> {
+        no_site()
+    }
+
+    async fn remove_source(&self, _: String) -> Result<SourceStatus, ServiceError> {
+        no_site()
+    }
+}
+
 impl SubscriptionService for super::Node {
     fn subscriptions(&self) -> Vec<NamedSubscription> {
         Vec::new()

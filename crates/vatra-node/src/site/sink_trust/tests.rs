@@ -56,7 +56,7 @@ impl TestSite {
 /// Returns a TLP:RED sink that `node` has written under the sealing key `key`, without any check.
 fn sink(node: &SinkAuthority, key: Option<[u8; 32]>) -> Subscription {
     let config = json!({"kind": "webhook", "url": "https://soar.example/MARKER", "tlp": "red", "secrets": ["MARKER"]});
-    let config: SinkConfig = serde_json::from_value(config).unwrap();
+    let config: Connector = serde_json::from_value(config).unwrap();
     let mut sink = Subscription { version: Version::after(0, WallMs(5)), ..Subscription::default() };
     node.create("soar", &mut sink, Vec::new(), &config, &node.config.api.tokens[0]);
     let mut settings = Settings::of(&sink);

@@ -1,0 +1,129 @@
+//! The outcome of a source's polls and the time of its next one, stored with its cursor in the site's state.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use vatra_api_types::{Failure, PollCounts, SourceProblem};
+use vatra_model::WallMs;
+use vatra_site::Subscription;
+use vatra_sources::PollError;
+
+/// Maximum number of problems with single items.
+const PROBLEMS_MAX: usize = 10;
+/// Time for which such a problem is reported, in milliseconds.
+const PROBLEM_RETENTION_MS: u64 = 7 * 24 * 3_600_000;
+/// Maximum length of the name of an item, in bytes.
+const ITEM_BYTES_MAX: usize = 120;
+/// Maximum length of a reason, in bytes.
+const REASON_BYTES_MAX: usize = 320;
+/// Delay after the first failure, unless the polling interval is shorter. It doubles with each further failure.
+const BACKOFF_MIN: Duration = Duration::from_secs(30);
+/// Maximum delay after a failure, unless the polling interval is longer.
+const BACKOFF_MAX: Duration = Duration::from_secs(15 * 60);
+/// Maximum delay that a server can request.
+pub(super) const RETRY_AFTER_MAX: Duration = Duration::from_secs(3600);
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Report {
+    /// The generation of the source in which the last poll ended.
+    pub(super) generation: u64,
+    pub(super) failing: Option<Failure>,
+    /// Number of consecutive failed polls.
+    failures: u32,
+    pub(super) last_success: Option<WallMs>,
+    pub(super) next_poll: Option<WallMs>,
+    pub(super) counts: PollCounts,
+    pub(super) problems: Vec<SourceProblem>,
+}
+
+/// Returns untrusted `text` as one line of at most `bytes_max` bytes that needs no escapes in JSON.
+fn excerpt(text: &str, bytes_max: usize) -> String {
+    let kept = text.char_indices().take_while(|(at, character)| at + character.len_utf8() <= bytes_max);
+    let plain = |(_, character): (usize, char)| match character {
+        '"' => '\'',
+        _ if character == '\\' || character.is_control() => ' ',
+        _ => character,
+    };
+    kept.map(plain).collect()
+}
+
+impl Report {
+    pub(super) fn of(source: &Subscription) -> Report {
+        serde_json::from_str(&source.report).unwrap_or_default()
+    }
+
+    pub(super) fn encode(&self) -> String {
+        serde_json::json!(self).to_string()
+    }
+
+    /// Records a problem with `item`, in place of an earlier one.
+    pub(super) fn add_problem(&mut self, item: &str, reason: &str, at: WallMs) {
+        self.clear_problem(item);
+        let (item, reason) = (excerpt(item, ITEM_BYTES_MAX), excerpt(reason, REASON_BYTES_MAX));
+        self.problems.push(SourceProblem { item, reason, at });
+        self.problems.drain(..self.problems.len().saturating_sub(PROBLEMS_MAX));
+    }
+
+    pub(super) fn clear_problem(&mut self, item: &str) {
+        let item = excerpt(item, ITEM_BYTES_MAX);
+        self.problems.retain(|problem| problem.item != item);
+    }
+
+    pub(super) fn expire_problems(&mut self, now: WallMs) {
+        self.problems.retain(|problem| problem.at.plus(PROBLEM_RETENTION_MS) > now);
+    }
+
+    /// Records the result of a poll, and schedules the next one.
+    pub(super) fn finish(&mut self, result: &Result<(), PollError>, interval: Duration, now: WallMs) {
+        let delay = match result {
+            Ok(()) => {
+                (self.failing, self.failures, self.last_success) = (None, 0, Some(now));
+                interval
+            }
+            Err(error) => {
+                let since = self.failing.as_ref().map_or(now, |failure| failure.since);
+                self.failing =
+                    Some(Failure { since, reason: excerpt(&error.reason, REASON_BYTES_MAX), withdrawal: None });
+                let backoff = BACKOFF_MIN.min(interval).saturating_mul(2_u32.saturating_pow(self.failures));
+                self.failures = self.failures.saturating_add(1);
+                // One broken document must not delay the new ones.
+                let backoff_max = if error.is_partial { interval } else { interval.max(BACKOFF_MAX) };
+                backoff.min(backoff_max).max(error.retry_after.unwrap_or_default().min(RETRY_AFTER_MAX))
+            }
+        };
+        self.next_poll = Some(now.plus(delay.as_secs() * 1000));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failures_back_off_up_to_a_bound() {
+        let mut report = Report::default();
+        let mut delay_seconds = |result: Result<(), PollError>| {
+            report.finish(&result, Duration::from_secs(300), WallMs(0));
+            report.next_poll.unwrap().0 / 1000
+        };
+        let mut error = PollError::temporary("down");
+        let delays = Vec::from_iter((0..100).map(|_| delay_seconds(Err(error.clone()))));
+        assert_eq!((&delays[..7], delays[99]), (&[30, 60, 120, 240, 480, 900, 900][..], 900));
+        error.is_partial = true;
+        assert_eq!(delay_seconds(Err(error.clone())), 300);
+        assert_eq!([delay_seconds(Ok(())), delay_seconds(Err(error.clone()))], [300, 30]);
+        error.retry_after = Some(Duration::MAX);
+        assert_eq!(delay_seconds(Err(error)), 3600);
+    }
+
+    #[test]
+    fn report_fits_into_site_state() {
+        let (mut report, text) = (Report::default(), "\"\\\nї".repeat(1_000));
+        (0..100).for_each(|number| report.add_problem(&format!("{number}{text}"), &text, WallMs(0)));
+        report.finish(&Err(PollError::temporary(&text)), Duration::from_secs(1), WallMs(0));
+        assert!(report.problems.len() == PROBLEMS_MAX && report.encode().len() + 200 <= vatra_site::REPORT_BYTES_MAX);
+        report.expire_problems(WallMs(PROBLEM_RETENTION_MS));
+        assert!(report.problems.is_empty());
+    }
+}
