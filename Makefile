@@ -344,16 +344,14 @@ deny-tool:
 	  $(CARGO) install cargo-deny --version $(DENY_VERSION) --locked --quiet --debug --root "$(TOOLS)"; \
 	}
 
-install: setup ## Install the binary, manual pages, shell completions and systemd units under PREFIX.
+install: setup ## Install the binary, manual pages, shell completions and systemd unit under PREFIX.
 	$(CARGO) build --profile $(PROFILE) --locked -p vatra
 	install -D -s -m 755 $(OUT)/$(PROFILE)/vatra "$(DESTDIR)$(PREFIX)/bin/vatra"
 	install -D -m 644 deploy/sysusers.conf "$(DESTDIR)$(PREFIX)/lib/sysusers.d/vatra.conf"
 	@vatra=$(OUT)/$(PROFILE)/vatra; lib="$(DESTDIR)$(PREFIX)/lib"; share="$(DESTDIR)$(PREFIX)/share"; \
 	install -d -m 755 "$$lib/systemd/system" "$$share/man/man1" "$$share/bash-completion/completions" \
 	  "$$share/zsh/site-functions" "$$share/fish/vendor_completions.d"; \
-	for unit in vatra@.service vatra-import@.service; do \
-	  sed 's|@PREFIX@|$(PREFIX)|' "deploy/$$unit" > "$$lib/systemd/system/$$unit"; \
-	done; \
+	sed 's|@PREFIX@|$(PREFIX)|' deploy/vatra@.service > "$$lib/systemd/system/vatra@.service"; \
 	$$vatra man --out "$$share/man/man1"; \
 	$$vatra completions bash > "$$share/bash-completion/completions/vatra"; \
 	$$vatra completions zsh > "$$share/zsh/site-functions/_vatra"; \

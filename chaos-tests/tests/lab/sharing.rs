@@ -1,8 +1,6 @@
 //! Imports publish only what their source would share, and exercises reach only the tools that are meant for them.
 
 use std::fs;
-use std::io::{BufRead, BufReader};
-use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result};
 use chaos_tests::lab::{Client, Lab, LabConfig, text};
@@ -58,18 +56,9 @@ fn unpublished_event_is_skipped_unless_included() -> Result<()> {
     let output = lab.cli(0).run(["alert", "import", &file])?.expect_code(0)?;
     assert!(output.stdout.contains("1 skipped as unpublished") && output.stderr.contains("--include-unpublished"));
 
-    let watch = |options: &[&str]| -> Result<Value> {
-        let mut command = Command::new(lab.binary());
-        command.args(["alert", "import", &file, "--watch", "--dir"]).arg(lab.node(0).dir()).args(options);
-        let mut watcher = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?;
-        let line = BufReader::new(watcher.stdout.take().context("stdout is piped")?).lines().next();
-        watcher.kill()?;
-        watcher.wait()?;
-        let summary = line.context("the watcher printed no summary")??;
-        Ok(json!([summary.contains("1 skipped as unpublished"), lab.client(0).alert_count()?]))
-    };
-    assert_eq!(watch(&[])?, json!([true, 0]));
-    assert_eq!(watch(&["--include-unpublished"])?, json!([false, 1]));
+    assert_eq!(lab.client(0).alert_count()?, 0);
+    lab.cli(0).run(["alert", "import", &file, "--include-unpublished"])?.expect_code(0)?;
+    assert_eq!(lab.client(0).alert_count()?, 1);
     Ok(())
 }
 

@@ -37,6 +37,7 @@ mod reload;
 mod sealing_keys;
 mod shell;
 mod sink;
+mod source;
 mod status;
 mod subscription;
 mod tail;
@@ -90,6 +91,9 @@ enum Command {
     /// Manage event delivery to webhooks, syslog, NATS JetStream and email.
     #[command(subcommand)]
     Sink(sink::SinkCommand),
+    /// Manage the MISP, TAXII, CSAF, KEV and CAP sources that the site polls.
+    #[command(subcommand)]
+    Source(source::SourceCommand),
     /// Release or reject alerts submitted over TAXII.
     #[command(subcommand)]
     Inbox(inbox::InboxCommand),
@@ -181,6 +185,7 @@ fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Tail(args) => tail::run(&args, &target, &mut out)?,
         Command::Subscription(command) => subscription::run(command, &target.connect()?, &mut out)?,
         Command::Sink(command) => sink::run(command, &target.connect()?, &mut out)?,
+        Command::Source(command) => source::run(command, &target.connect()?, &mut out)?,
         Command::Inbox(command) => inbox::run(command, &target.connect()?, &mut out)?,
         Command::Exercise(command) => exercise::run(command, &target, &mut out)?,
         Command::Erase(args) => erase::run(args, &target, &mut out)?,

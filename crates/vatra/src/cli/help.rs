@@ -14,7 +14,7 @@ use clap::builder::StyledStr;
 /// Headings of the top-level help, each with its commands in display order.
 const GROUPS: &[(&str, &[&str])] = &[
     ("Alerts and contacts", &["alert", "search", "contact", "duty", "console", "audience", "erase"]),
-    ("Integrations", &["tail", "subscription", "sink", "inbox", "token"]),
+    ("Integrations", &["tail", "subscription", "sink", "source", "inbox", "token"]),
     ("Monitoring", &["status", "doctor", "digest", "audit"]),
     ("Node administration", &["node", "peer", "quarantine", "bundle", "fsck"]),
     ("Federation", &["join", "member", "charter"]),

@@ -4,7 +4,6 @@ mod fake_node;
 
 use std::fs;
 use std::process::{Command, Output, Stdio};
-use std::sync::atomic::{AtomicUsize, Ordering};
 
 use serde_json::{Value, json};
 
@@ -299,25 +298,6 @@ fn tail_reconnects_from_last_cursor() {
     let output = vatra(&node, &["tail", "--from-start", "--count", "4"]);
     assert_eq!(output.status.code(), Some(1), "a rejected cursor must not be retried");
     assert!(stderr(&output).contains("too old"), "{}", stderr(&output));
-}
-
-#[test]
-fn import_watch_retries_only_temporary_failures() {
-    let dir = tempfile::tempdir().unwrap();
-    for title in ["huge", "later"] {
-        fs::write(dir.path().join(format!("{title}.ndjson")), line(title)).unwrap();
-    }
-    let is_huge = |body: &[u8]| String::from_utf8_lossy(body).contains("huge");
-    let attempts = AtomicUsize::new(0);
-    let node = FakeNode::start(move |request| {
-        let status =
-            if is_huge(&request.body) { 413 } else { [503, 429, 401][attempts.fetch_add(1, Ordering::Relaxed)] };
-        FakeResponse::json(status, &problem(status, "no"))
-    });
-    let output = vatra(&node, &["alert", "import", "--watch", "--every=10ms", dir.path().to_str().unwrap()]);
-    assert!(output.status.code() == Some(1) && stderr(&output).contains("HTTP 401"), "{}", stderr(&output));
-    let (huge, later): (Vec<_>, Vec<_>) = node.requests().into_iter().partition(|request| is_huge(&request.body));
-    assert_eq!((huge.len(), later.len()), (1, 3));
 }
 
 /// Returns a minimal successful response of a route.

@@ -1,0 +1,213 @@
+//! `vatra source`: manages the servers and feeds that the site polls for alerts.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::Context;
+use clap::builder::{PossibleValuesParser, TypedValueParser};
+use clap::{Args, Subcommand};
+use vatra_api_types::routes::{ListSources, PutSource, RemoveSource, RunSource};
+use vatra_api_types::{SourceConfig, SourceKind, SourceName, SourceRequest, SourceStatus};
+use vatra_model::schema::enums::{Sector, Tlp};
+use vatra_model::{Class, WallMs};
+
+use super::api::Api;
+use super::audience::To;
+use super::exit::Exit;
+use super::fields::enum_parser;
+use super::input;
+use super::print::{self, Printer};
+use super::status::or_dash;
+
+/// Maximum size in bytes of a secret or certificate file.
+const FILE_BYTES_MAX: u64 = 64 * 1024;
+/// Interval at which `run` asks for the result of the poll.
+const WAIT_INTERVAL: Duration = Duration::from_millis(200);
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum SourceCommand {
+    /// Add a source. The site stores its settings in encrypted form, and one of the site's nodes polls it.
+    Add(Box<AddArgs>),
+    /// List sources with their state, errors and rejected items.
+    List,
+    /// Poll a source now, wait for the poll to end, and show its result.
+    Run {
+        /// Name of the source.
+        name: String,
+    },
+    /// Remove a source and its cursor. Its alerts are kept.
+    Remove {
+        /// Name of the source.
+        name: String,
+    },
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct AddArgs {
+    /// Protocol of the source.
+    #[arg(value_parser = kind_parser())]
+    kind: SourceKind,
+    /// Name, unique among the site's sources.
+    name: String,
+    /// URL of the MISP server, the feed, the TAXII collection, the CSAF provider or the catalogue.
+    #[arg(long)]
+    url: String,
+    /// File with the credentials: a MISP API key, user:password or a bearer token.
+    #[arg(long = "secret-file", value_name = "FILE")]
+    secret: Option<PathBuf>,
+    /// PEM file of the CA to trust for the source, instead of the system trust store.
+    #[arg(long, value_name = "FILE")]
+    source_ca: Option<PathBuf>,
+    /// PEM file with a client certificate and private key to present to the source.
+    #[arg(long = "client-cert", value_name = "FILE")]
+    certificate: Option<PathBuf>,
+    /// HTTP proxy (default: the node's HTTPS_PROXY, HTTP_PROXY and NO_PROXY).
+    #[arg(long, value_name = "URL")]
+    proxy: Option<String>,
+    /// Time between polls (default: 1m for cap, 5m for misp and taxii, 1h for the others).
+    #[arg(long = "every", value_name = "DURATION", value_parser = humantime::parse_duration)]
+    interval_seconds: Option<Duration>,
+    /// Ignore items from before a duration ago (30d) or a time (2026-12-17T22:00).
+    #[arg(long, value_name = "TIME", value_parser = input::past)]
+    since: Option<WallMs>,
+    /// Most restrictive TLP label to import (default: green, or amber+strict with --to).
+    #[arg(long, value_parser = enum_parser(Tlp::ALL, Tlp::as_str))]
+    tlp: Option<Tlp>,
+    #[command(flatten)]
+    to: To,
+    /// TLP label for items that have none. Without this option, such items are rejected.
+    #[arg(long, value_parser = enum_parser(Tlp::ALL, Tlp::as_str))]
+    unlabelled_tlp: Option<Tlp>,
+    /// TLP label to use instead of a stricter one. This widens disclosure, so get the source's consent first.
+    #[arg(long, value_parser = enum_parser(Tlp::ALL, Tlp::as_str))]
+    relabel_tlp: Option<Tlp>,
+    /// Accept this unknown marking: the ID of a STIX marking definition, or a MISP tag. Can be repeated.
+    #[arg(long = "accept-marking", value_name = "MARKING")]
+    accepted_markings: Vec<String>,
+    /// Also import MISP events that their source has not published.
+    #[arg(long)]
+    include_unpublished: bool,
+    /// Sectors for items that specify none (comma-separated).
+    #[arg(long = "sector", value_name = "SECTOR", value_delimiter = ',',
+          value_parser = enum_parser(Sector::ALL, Sector::as_str))]
+    sectors: Vec<Sector>,
+    /// Priority class for items that specify none.
+    #[arg(long)]
+    class: Option<Class>,
+    /// Place the items in the inbox for review instead of publishing them.
+    #[arg(long)]
+    review: bool,
+    /// Replace the source with this name, and read it again from its start.
+    #[arg(long)]
+    replace: bool,
+}
+
+fn kind_parser() -> impl TypedValueParser<Value = SourceKind> {
+    let names = SourceKind::ALL.iter().map(|kind| kind.as_str());
+    PossibleValuesParser::new(names).try_map(|name| serde_json::from_value::<SourceKind>(name.into()))
+}
+
+pub(crate) fn run(command: SourceCommand, api: &Api, out: &mut Printer) -> anyhow::Result<Exit> {
+    match command {
+        SourceCommand::Add(args) => {
+            let added = api.call(request(*args)?)?;
+            out.json_or_line(&added, &format!("{} is added; `vatra source list` shows its progress", added.name))?;
+        }
+        SourceCommand::List => match &api.call(ListSources {})?.items[..] {
+            items if out.is_json() => out.json(&items)?,
+            [] => out.line("no sources")?,
+            items => table(items, out)?,
+        },
+        SourceCommand::Run { name } => return poll(name, api, out),
+        SourceCommand::Remove { name } => {
+            let removed = api.call(RemoveSource { name: SourceName(name) })?;
+            out.json_or_line(&removed, &format!("{} is removed", removed.name))?;
+        }
+    }
+    Ok(Exit::Success)
+}
+
+fn request(args: AddArgs) -> anyhow::Result<PutSource> {
+    let read = |path: PathBuf| -> anyhow::Result<String> {
+        let text = String::from_utf8(input::read_bounded(&path, FILE_BYTES_MAX)?)
+            .with_context(|| format!("{} is not valid UTF-8", path.display()))?;
+        Ok(text.trim().to_owned())
+    };
+    let source = SourceConfig {
+        kind: args.kind,
+        url: args.url,
+        secret: args.secret.map(read).transpose()?,
+        ca: args.source_ca.map(read).transpose()?,
+        certificate: args.certificate.map(read).transpose()?,
+        proxy: args.proxy,
+        interval_seconds: args.interval_seconds.map(|every| u32::try_from(every.as_secs()).unwrap_or(u32::MAX)),
+        since: args.since,
+        tlp: args.tlp.unwrap_or(if args.to.audience.is_some() { Tlp::AmberStrict } else { Tlp::Green }),
+        audience: args.to.audience,
+        unlabelled_tlp: args.unlabelled_tlp,
+        relabel_tlp: args.relabel_tlp,
+        accepted_markings: args.accepted_markings,
+        include_unpublished: args.include_unpublished,
+        sectors: args.sectors,
+        class: args.class,
+        review: args.review,
+    };
+    Ok(PutSource { name: SourceName(args.name), body: SourceRequest { source, replace: args.replace } })
+}
+
+fn poll(name: String, api: &Api, out: &mut Printer) -> anyhow::Result<Exit> {
+    let mut source = api.call(RunSource { name: SourceName(name.clone()) })?;
+    while source.pending && source.paused.is_none() && !source.stalled {
+        std::thread::sleep(WAIT_INTERVAL);
+        let current = api.call(ListSources {})?.items.into_iter().find(|item| item.name == name);
+        source = current.with_context(|| format!("source {name} was removed during the poll"))?;
+    }
+    if out.is_json() || !source.pending {
+        out.json_or_line(&source, &source.last_poll.to_string())?;
+    }
+    failure(&source).iter().for_each(|text| print::error(text));
+    problems(&source).for_each(|text| print::warning(&text));
+    Ok(match failure(&source) {
+        Some(_) => Exit::Failure,
+        None if source.last_poll.rejected > 0 => Exit::Partial,
+        None => Exit::Success,
+    })
+}
+
+fn failure(SourceStatus { name, paused, failing, .. }: &SourceStatus) -> Option<String> {
+    let failing = failing.as_ref().map(|it| format!("{name}: failing since {}: {}", it.since, it.reason));
+    paused.as_ref().map(|reason| format!("{name}: paused: {reason}")).or(failing)
+}
+
+fn problems(source: &SourceStatus) -> impl Iterator<Item = String> {
+    let readable = source.problems.iter().filter(|problem| !problem.item.is_empty());
+    readable.map(|problem| format!("{}: {}: {}", source.name, problem.item, problem.reason))
+}
+
+fn table(items: &[SourceStatus], out: &mut Printer) -> anyhow::Result<()> {
+    let row = |item: &SourceStatus| {
+        let state = match item {
+            SourceStatus { paused: Some(_), .. } => "paused",
+            SourceStatus { failing: Some(_), .. } => "failing",
+            SourceStatus { pending: true, .. } => "polling",
+            _ => "ok",
+        };
+        let audience = item.audience.iter().map(|members| format!(" to {}", members.join(",")));
+        let review = if item.review == Some(true) { ", review" } else { "" };
+        vec![
+            item.name.clone(),
+            format!("{} {}", item.kind.as_str(), item.origin),
+            format!("{}{}{review}", item.tlp, String::from_iter(audience)),
+            state.to_owned(),
+            or_dash(item.polled_by.as_ref()),
+            or_dash(item.last_success),
+            item.last_poll.to_string(),
+        ]
+    };
+    out.table(
+        &["name", "source", "policy", "state", "node", "last success", "last poll"],
+        items.iter().map(row).collect(),
+    )?;
+    let mut issues = items.iter().flat_map(|item| failure(item).into_iter().chain(problems(item)));
+    Ok(issues.try_for_each(|issue| out.line(&print::sanitize(&issue)))?)
+}
