@@ -25,7 +25,14 @@ const RELAY: usize = 2;
 /// Index of LT's node.
 const FOREIGN: usize = NODES;
 const STEPS: usize = 40;
-const FEEDS: [&str; 5] = ["misp/manifest.json", "cap.atom", "csaf/changes.csv", "roster.vcf", "shifts.ics"];
+const FEEDS: [&str; 6] = [
+    "misp/manifest.json",
+    "misp/kind=threat/manifest.json",
+    "cap.atom",
+    "csaf/changes.csv",
+    "roster.vcf",
+    "shifts.ics",
+];
 const BLOCKLISTS: [&str; 4] = ["domain.txt", "rpz.zone", "intelmq.json", "excluded.json"];
 
 /// One step of a sequence. A `usize` selects a node, alert, sink or backup, modulo their number.
@@ -297,8 +304,9 @@ impl Model {
 
     /// Returns everything that `client` can read from its node. `last` is the newest public alert.
     fn read_everything(&self, client: &Client, last: &str) -> anyhow::Result<String> {
-        let lists = "alerts alerts?text=marker* board duty attention claims contacts status doctor subscriptions inbox"
-            .split(' ');
+        let lists =
+            "alerts alerts?text=marker* board duty attention claims contacts status doctor subscriptions sources inbox"
+                .split(' ');
         let of_alerts = self.alerts.iter().flat_map(|alert| {
             ["", "/history", "/indicators", "/reach", "/comments", "/related", "/attachments"]
                 .map(|part| format!("alerts/{}{part}", alert.id))
