@@ -7,6 +7,7 @@ pub mod blocklist;
 pub mod cap;
 pub mod csaf;
 pub mod icalendar;
+pub mod inventory;
 pub mod misp;
 pub mod stix;
 pub mod vcard;
@@ -14,15 +15,18 @@ pub mod vcard;
 #[cfg(test)]
 pub(crate) mod fixtures;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use serde_json::Value;
 use sha2::{Digest, Sha256};
-use uuid::{Builder, Uuid};
+use uuid::Builder;
+pub use uuid::Uuid;
 use vatra_model::schema::alert_elements::Indicator;
 use vatra_model::schema::enums::{AlertStatus, Sector, Tlp};
 use vatra_model::view::AlertView;
 use vatra_model::{MemberCode, RecordId, WallMs};
+
+use self::inventory::{ElementKind, Inventory, Salt};
 
 /// Number of leading bytes of a record ID that prefix the UUIDs of the record's objects. A node uses the prefix to look
 /// up the record of a UUID.
@@ -58,16 +62,55 @@ pub struct History {
     pub modified: WallMs,
     /// Times of the record's arrival and of each later change, excluding responses. Whole seconds, strictly increasing.
     pub revisions: Vec<WallMs>,
-    /// Set name and key of each removed element (such as an indicator) that the consumer may have received.
-    pub removed: BTreeSet<(String, String)>,
+    /// The version timestamp of each revision, in milliseconds.
+    pub versions: Vec<WallMs>,
+    /// The secret from which the UUIDs of the record's elements are derived.
+    pub salt: Salt,
+    /// The elements and tags that the consumer may have received. It may be empty if there is only one revision.
+    pub inventory: Inventory,
     /// Whether the record has expired.
     pub is_expired: bool,
+    /// Whether the record has an audience. The stub of a record does not name it.
+    pub is_sealed: bool,
 }
 
 impl History {
     /// Returns the time of the latest revision.
     fn last_revision(&self) -> WallMs {
-        self.revisions.last().copied().unwrap_or(self.created)
+        self.revision_time(self.last())
+    }
+
+    /// Returns the index of the latest revision.
+    fn last(&self) -> usize {
+        self.revisions.len().saturating_sub(1)
+    }
+
+    fn revision_time(&self, revision: usize) -> WallMs {
+        self.revisions.get(revision).copied().unwrap_or(self.created)
+    }
+
+    fn version(&self, revision: usize) -> WallMs {
+        self.versions.get(revision).copied().unwrap_or(self.modified)
+    }
+
+    /// Returns the time for which `revision` is written, so that a document changes only together with its version.
+    fn time_of(&self, revision: usize) -> WallMs {
+        self.version(revision).max(self.revision_time(revision))
+    }
+
+    /// Returns the revision that last changed the element `uuid`, which the alert has now if `is_present` is set.
+    fn revision_of(&self, uuid: Uuid, is_present: bool) -> usize {
+        match self.inventory.elements.get(&uuid) {
+            Some(element) if element.is_held == is_present => element.revision.max(self.inventory.reset),
+            // The view is authoritative. If the inventory disagrees, any revision may have changed the element.
+            _ => self.last(),
+        }
+    }
+
+    /// Returns the elements of `kind` that the consumer may have received and that are no longer present.
+    fn removed(&self, kind: ElementKind, is_present: impl Fn(&Uuid) -> bool) -> Vec<Uuid> {
+        let all = self.inventory.elements.iter();
+        all.filter(|(uuid, element)| element.kind == kind && !is_present(uuid)).map(|(uuid, _)| *uuid).collect()
     }
 }
 
@@ -82,7 +125,7 @@ pub struct Publication<'a> {
     pub publisher: &'a Publisher,
 }
 
-impl Publication<'_> {
+impl<'a> Publication<'a> {
     fn status(&self) -> &'static str {
         if self.history.is_expired { "expired" } else { self.alert.status.as_str() }
     }
@@ -105,12 +148,6 @@ impl Publication<'_> {
         }
     }
 
-    /// Returns the time for which the document is written. It is that of the latest change, so that a document changes
-    /// only together with its version.
-    fn time(&self) -> WallMs {
-        self.history.modified.max(self.history.last_revision())
-    }
-
     /// Returns the detection flag of `indicator` at `at`.
     ///
     /// Platforms pass documents on to real sensors, so the flag is never set in an exercise.
@@ -118,19 +155,44 @@ impl Publication<'_> {
         !self.history.is_expired && self.alert.is_actionable(indicator, at, false)
     }
 
-    fn uuid(&self, set: &str, key: &str) -> Uuid {
-        element_uuid(self.alert.id, set, key)
+    fn uuid(&self, kind: ElementKind, key: &str) -> Uuid {
+        kind.uuid(self.alert.id, &self.history.salt, key)
+    }
+
+    fn indicator_uuid(&self, indicator: &Indicator) -> Uuid {
+        self.uuid(ElementKind::Indicator, &inventory::indicator_key(indicator))
+    }
+
+    /// Groups the indicators by UUID. Those with the same type and value are exported as one.
+    fn indicators(&self) -> BTreeMap<Uuid, Vec<&'a Indicator>> {
+        let mut groups = BTreeMap::<_, Vec<_>>::new();
+        for indicator in &self.alert.indicators {
+            groups.entry(self.indicator_uuid(indicator)).or_default().push(indicator);
+        }
+        groups
+    }
+
+    /// Returns the indicator that represents `group` at `at`: one that is actionable, and remains so the longest.
+    fn representative(&self, group: &[&'a Indicator], at: WallMs) -> Option<&'a Indicator> {
+        group.iter().copied().max_by_key(|item| {
+            let until = item.valid_until.unwrap_or(WallMs(u64::MAX));
+            (self.is_actionable(item, at), !self.alert.is_context(item), until, item.comment.clone())
+        })
     }
 }
 
-/// Returns the UUID of a record, which identifies its STIX report and its MISP event.
+/// Returns the UUID of a record, which identifies its STIX report, and its MISP event unless that has a source UUID.
 pub fn record_uuid(record: RecordId) -> Uuid {
     element_uuid(record, "", "")
 }
 
-/// Returns the UUID of an element of a record. Every node derives the same UUID.
+/// Returns the UUID of an object of a record whose `key` reveals no content. Every node derives the same UUID.
 fn element_uuid(record: RecordId, set: &str, key: &str) -> Uuid {
-    let mut bytes = named_uuid(&[&record.0, set.as_bytes(), key.as_bytes()]).into_bytes();
+    prefixed_uuid(record, &[&record.0, set.as_bytes(), key.as_bytes()])
+}
+
+fn prefixed_uuid(record: RecordId, name: &[&[u8]]) -> Uuid {
+    let mut bytes = named_uuid(name).into_bytes();
     bytes[..RECORD_PREFIX_BYTES].copy_from_slice(&record.0[..RECORD_PREFIX_BYTES]);
     Uuid::from_bytes(bytes)
 }
@@ -221,18 +283,20 @@ fn sector_names(sector: Sector) -> (Option<&'static str>, Option<&'static str>, 
     }
 }
 
+fn is_reserved_code(code: &str) -> bool {
+    // The marks of other federations stay, so that they recognise their alerts.
+    !code.starts_with(crate::origin::PREFIX)
+        && ["tlp:", "pap:", "vatra:", "severity:"].iter().any(|prefix| code.to_lowercase().starts_with(prefix))
+}
+
 /// Returns the alert's classification codes, plus a code for its exercise.
 ///
 /// Omits codes that could contradict the alert's own fields. An imported alert may carry such codes.
 fn classification(alert: &AlertView) -> impl Iterator<Item = String> {
-    let is_own = |code: &str| {
-        ["tlp:", "pap:", "vatra:", "severity:"].iter().any(|prefix| code.to_lowercase().starts_with(prefix))
-    };
     alert
         .classification
         .iter()
-        // The marks of other federations stay, so that they recognise their alerts.
-        .filter(move |code| !is_own(code) || code.starts_with(crate::origin::PREFIX))
+        .filter(|code| !is_reserved_code(code))
         .cloned()
         .chain(alert.exercise.iter().map(|exercise| format!("exercise:{}", exercise.name)))
 }

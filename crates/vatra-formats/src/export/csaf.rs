@@ -4,8 +4,9 @@
 
 use serde_json::{Value, json};
 use vatra_model::schema::enums::Tlp;
+use vatra_model::{MemberCode, WallMs};
 
-use super::{Publication, encode_uri, is_cve, strip_empty, timestamp_prefix, tlp_label};
+use super::{Publication, Publisher, encode_uri, is_cve, strip_empty, timestamp_prefix, tlp_label};
 
 /// Returns the document's path in a directory-based distribution, `<year>/<id>.json` (section 7.1.11).
 pub fn path(publication: Publication<'_>) -> String {
@@ -16,6 +17,22 @@ pub fn path(publication: Publication<'_>) -> String {
 /// Returns the document's line in `changes.csv` (section 7.1.13).
 pub fn changes_csv_line(publication: Publication<'_>) -> String {
     format!("\"{}\",\"{}\"\n", path(publication), publication.history.last_revision())
+}
+
+/// Returns `provider-metadata.json` (section 7.1.7) for the feed of `member`, whose absolute URL is `directory`.
+///
+/// The role is `csaf_publisher`, because the higher roles require a well-known location and public access.
+pub fn provider_metadata(publisher: &Publisher, member: MemberCode, directory: &str, updated: WallMs) -> Value {
+    json!({
+        "canonical_url": format!("{directory}provider-metadata.json"), "distributions": [{"directory_url": directory}],
+        "last_updated": updated, "list_on_CSAF_aggregators": false, "mirror_on_CSAF_aggregators": false,
+        "metadata_version": "2.0", "publisher": issuer(publisher, member), "role": "csaf_publisher",
+    })
+}
+
+fn issuer(publisher: &Publisher, member: MemberCode) -> Value {
+    let namespace = format!("https://{}.vatra.invalid", member.as_str().to_lowercase());
+    json!({"category": "coordinator", "name": publisher.name_of(member), "namespace": namespace})
 }
 
 /// Returns the CSAF document for an alert.
@@ -46,14 +63,13 @@ json!({"date": at, "number": number.to_string(), "summary": if number == 1 { "Is
     let title = if publication.is_cancelled() { format!("Withdrawn: {}", alert.title) } else { publication.title() };
     let instruction =
         alert.instruction.as_ref().map(|text| json!({"category": "general", "title": "What to do", "text": text}));
-    let namespace = format!("https://{}.vatra.invalid", alert.owner.as_str().to_lowercase());
     strip_empty(json!({
         "document": {
             "category": "csaf_base", "csaf_version": "2.0", "title": title, "lang": alert.lang,
             "aggregate_severity": {"text": alert.severity},
             "distribution": {"tlp": {"label": tlp}, "text": terms.join(", ")},
             "notes": [{"category": "summary", "text": alert.body.as_ref().unwrap_or(&alert.title)}, instruction],
-            "publisher": {"category": "coordinator", "name": publisher.name_of(alert.owner), "namespace": namespace},
+            "publisher": issuer(publisher, alert.owner),
             "references": Vec::from_iter(references),
             "tracking": {
                 "id": alert.id, "aliases": [alert.serial, publication.origin().mark()], "status": "final",

@@ -6,6 +6,7 @@
 use serde_json::json;
 use vatra_model::view::ContactView;
 
+use super::inventory::Element;
 use super::*;
 
 /// An alert with its history and its publisher.
@@ -19,13 +20,15 @@ impl Fixture {
     /// Returns an alert that uses every exported field, has text that needs escaping, and has lost one indicator in its
     /// second revision.
     pub(crate) fn active() -> Fixture {
-        let history = History {
+        let mut history = History {
             created: time("2026-11-24T02:15:00Z"),
             modified: time("2026-11-24T03:30:00Z"),
             revisions: vec![time("2026-11-24T02:15:01Z"), time("2026-11-24T03:00:00Z")],
-            removed: [("indicators".to_owned(), "i-0".to_owned())].into(),
-            is_expired: false,
+            versions: vec![time("2026-11-24T02:15:01.250Z"), time("2026-11-24T03:00:00.500Z")],
+            ..History::default()
         };
+        history.inventory.elements.extend([removed(ElementKind::Indicator)]);
+        history.inventory.tags.insert("tlp:green".to_owned());
         let members = [("UA", "CERT-UA"), ("PL", "CERT Polska")];
         let members = members.map(|(code, name)| (code.parse().unwrap(), name.to_owned())).into();
         let alert = serde_json::from_str(include_str!("fixtures/alert.json")).unwrap();
@@ -46,12 +49,20 @@ impl Fixture {
         fixture.alert.status = AlertStatus::Cancelled;
         fixture.history.modified = time("2026-11-24T04:00:00Z");
         fixture.history.revisions.push(fixture.history.modified);
+        fixture.history.versions.push(fixture.history.modified);
+        fixture.history.inventory.reset = 2;
         fixture
     }
 
     pub(crate) fn publication(&self) -> Publication<'_> {
         Publication { alert: &self.alert, history: &self.history, publisher: &self.publisher }
     }
+}
+
+/// Returns an element that the second revision has removed.
+pub(crate) fn removed(kind: ElementKind) -> (Uuid, Element) {
+    let uuid = kind.uuid("00b9f2c8be789e8c58668518f530fdac".parse().unwrap(), &Salt::default(), "removed");
+    (uuid, Element { kind, label: Tlp::Green, revision: 1, is_held: false })
 }
 
 pub(crate) fn contact() -> ContactView {

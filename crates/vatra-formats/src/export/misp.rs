@@ -1,12 +1,31 @@
 //! Export as MISP feed events (MISP core format, draft 20).
 
+use std::collections::BTreeSet;
+
 use md5::{Digest, Md5};
 use serde_json::{Value, json};
+use uuid::Uuid;
+use vatra_model::RecordId;
+use vatra_model::schema::ID_CHARS_MAX;
 use vatra_model::schema::alert_elements::{Indicator, Keyed};
-use vatra_model::schema::enums::{Handling, Severity};
+use vatra_model::schema::enums::{Handling, Sector, Severity, Tlp};
+use vatra_model::view::AlertView;
 
-use super::{Publication, classification, named_uuid, record_uuid, sector_names, strip_empty, timestamp_prefix};
+use super::inventory::ElementKind;
+use super::{
+    Publication, classification, element_uuid, is_cve, is_reserved_code, named_uuid, sector_names, strip_empty,
+    timestamp_prefix,
+};
 use crate::import::patterns::{is_indicator, parse_simple_pattern};
+
+/// The distribution of an attribute or report that inherits that of its event.
+const INHERIT: u8 = 5;
+
+/// Returns the UUID of the MISP event from which the alert with this external ID was imported, if it is a whole event.
+pub fn source_uuid(external_id: &str) -> Option<Uuid> {
+    let text = external_id.strip_prefix("misp:").filter(|text| text.len() == 36)?;
+    text.parse().ok().filter(|uuid: &Uuid| !uuid.is_nil())
+}
 
 /// Returns the event's entry in the feed's `manifest.json`.
 pub fn manifest_entry(publication: Publication<'_>) -> Value {
@@ -18,42 +37,73 @@ pub fn manifest_entry(publication: Publication<'_>) -> Value {
         Severity::Unknown => 4,
     };
     let owner = named_uuid(&[b"identity", alert.owner.as_str().as_bytes()]).to_string();
-    json!({
+    let mut entry = json!({
         "Orgc": {"name": publisher.name_of(alert.owner), "uuid": owner},
         "Tag": Vec::from_iter(tags(publication).iter().map(|name| json!({"name": name}))),
         "info": publication.title(), "date": timestamp_prefix(10, alert.onset.unwrap_or(history.created)),
         "analysis": if publication.has_ended() { 2 } else { 1 }, "threat_level_id": level,
         "timestamp": history.last_revision().0 / 1000,
+    });
+    fit_all(&mut entry);
+    entry
+}
+
+/// Replaces the characters beyond U+FFFF. With its default database settings, MISP silently drops what contains them.
+fn fit(text: &str) -> String {
+    text.replace(|c| c > '\u{ffff}', "\u{fffd}")
+}
+
+fn fit_all(value: &mut Value) {
+    match value {
+        Value::String(text) if !text.is_ascii() => *text = fit(text),
+        Value::Array(items) => items.iter_mut().for_each(fit_all),
+        Value::Object(fields) => fields.values_mut().for_each(fit_all),
+        _ => {}
+    }
+}
+
+/// Returns the tag for one value of a field.
+///
+/// MISP handles tags that change badly, so there is none for the status `active` or for what the threat level says.
+pub(super) fn tag(field: &str, word: &str) -> Option<String> {
+    let vatra_tag = |name: &str| format!("vatra:{name}=\"{word}\"");
+    Some(match field {
+        _ if word.chars().count() > ID_CHARS_MAX => return None,
+        "severity" if word != "extreme" => return None,
+        "status" if word == "active" => return None,
+        "tlp" => format!("tlp:{word}"),
+        "sectors" => match sector_names(Sector::find(word)?).1 {
+            Some(name) => format!("nis2:impact-sectors-impacted=\"{name}\""),
+            None => vatra_tag("sector"),
+        },
+        "handling" if Handling::find(word)? == Handling::ChathamHouse => "tlp:ex:chr".to_owned(),
+        "handling" if word.starts_with("pap:") => word.to_uppercase(),
+        "countries" => vatra_tag("country"),
+        "classification" if is_reserved_code(word) => return None,
+        "classification" => word.to_owned(),
+        _ => vatra_tag(field),
     })
 }
 
 fn tags(publication: Publication<'_>) -> Vec<String> {
     let alert = publication.alert;
-    let vatra_tag = |name: &str, value: &str| format!("vatra:{name}=\"{value}\"");
-    let mut tags = vec![
-        format!("tlp:{}", alert.tlp),
-        vatra_tag("kind", alert.kind.as_str()),
-        publication.origin().mark(),
-        vatra_tag("severity", alert.severity.as_str()),
-        vatra_tag("status", publication.status()),
+    let mut words = vec![
+        ("tlp", alert.tlp.as_str()),
+        ("kind", alert.kind.as_str()),
+        ("severity", alert.severity.as_str()),
+        ("status", publication.status()),
     ];
-    tags.extend(alert.sectors.iter().map(|sector| match sector_names(*sector).1 {
-        Some(word) => format!("nis2:impact-sectors-impacted=\"{word}\""),
-        None => vatra_tag("sector", sector.as_str()),
-    }));
-    tags.extend(alert.handling.iter().map(|handling| match handling.as_str() {
-        _ if *handling == Handling::ChathamHouse => "tlp:ex:chr".to_owned(),
-        word if word.starts_with("pap:") => word.to_uppercase(),
-        word => vatra_tag("handling", word),
-    }));
-    tags.extend(alert.countries.iter().map(|code| vatra_tag("country", code)).chain(classification(alert)));
-    tags.extend(alert.urgency.map(|word| vatra_tag("urgency", word.as_str())));
-    tags.extend(alert.certainty.map(|word| vatra_tag("certainty", word.as_str())));
-    tags
+    words.extend(alert.sectors.iter().map(|sector| ("sectors", sector.as_str())));
+    words.extend(alert.handling.iter().map(|handling| ("handling", handling.as_str())));
+    words.extend(alert.countries.iter().map(|code| ("countries", code.as_str())));
+    words.extend(alert.urgency.map(|word| ("urgency", word.as_str())));
+    words.extend(alert.certainty.map(|word| ("certainty", word.as_str())));
+    let tags = words.into_iter().filter_map(|(field, word)| tag(field, word));
+    tags.chain([publication.origin().mark()]).chain(classification(alert)).collect()
 }
 
-/// Returns the contents of the event's file in the feed.
-pub fn event(publication: Publication<'_>) -> Value {
+/// Returns the contents of the event's file in the feed. `uuid_of` returns the UUID of an alert's event.
+pub fn event(publication: Publication<'_>, uuid_of: impl Fn(RecordId) -> Uuid) -> Value {
     let alert = publication.alert;
     let mut event = manifest_entry(publication);
     let mut text = Vec::from_iter(alert.body.clone());
@@ -67,53 +117,90 @@ pub fn event(publication: Publication<'_>) -> Value {
     ));
     // MISP does not pull an event that has neither attributes nor a report.
     event["EventReport"] = json!([{
-        "uuid": publication.uuid("body", "").to_string(), "name": publication.origin().report_name(), "content": text.join("\n\n"),
-        "timestamp": event["timestamp"],
+        "uuid": element_uuid(alert.id, "body", "").to_string(), "name": publication.origin().report_name(),
+        "content": text.join("\n\n"), "timestamp": event["timestamp"], "distribution": INHERIT,
     }]);
-    event["uuid"] = record_uuid(alert.id).to_string().into();
+    event["uuid"] = uuid_of(alert.id).to_string().into();
     event["published"] = true.into();
     event["publish_timestamp"] = event["timestamp"].clone();
-    // Distribution 0 is "Your organisation only". Without it, MISP would share the event with its community.
-    event["distribution"] = alert.audience.as_ref().map(|_| 0).into();
-    event["extends_uuid"] = alert.supersedes.first().map(|earlier| record_uuid(*earlier).to_string()).into();
+    // The levels are 0 for "Your organisation only", 1 for "This community only" and 3 for "All communities".
+    event["distribution"] = match alert.tlp {
+        _ if alert.audience.is_some() || publication.history.is_sealed => 0,
+        Tlp::Clear => 3,
+        Tlp::Green => 1,
+        Tlp::Amber | Tlp::AmberStrict | Tlp::Red => 0,
+    }
+    .into();
+    event["extends_uuid"] = alert.supersedes.first().map(|earlier| uuid_of(*earlier).to_string()).into();
+    // MISP keeps a tag that is merely absent.
+    let current = tags(publication);
+    let former = publication.history.inventory.tags.iter().filter(|name| !current.contains(name));
+    let former = former.map(|name| json!({"name": name, "deleted": true}));
+    event["Tag"] = current.iter().map(|name| json!({"name": name})).chain(former).collect();
     event["Attribute"] = attributes(publication).into();
+    fit_all(&mut event);
     json!({"Event": strip_empty(event)})
 }
 
+/// Returns the kind, attribute type and value of each vulnerability and reference.
+fn links(alert: &AlertView) -> impl Iterator<Item = (ElementKind, &'static str, String)> {
+    // MISP drops a `vulnerability` attribute with another kind of identifier, such as GHSA or EUVD.
+    let vulnerability =
+        |id: &String| (ElementKind::Vulnerability, if is_cve(id) { "vulnerability" } else { "text" }, id.clone());
+    let references = alert.references.iter().map(|reference| {
+        (ElementKind::Reference, if reference.url.is_some() { "link" } else { "text" }, reference.key())
+    });
+    alert.vulnerabilities.iter().map(vulnerability).chain(references)
+}
+
+/// Returns the attributes. Each has the time of its own last change, because a newer one overrides local edits in MISP.
 fn attributes(publication: Publication<'_>) -> Vec<Value> {
     let Publication { alert, history, .. } = publication;
-    let attribute = |(set, key): (&str, &str), misp_type: &str, value: &str| {
+    let attribute = |uuid: Uuid, revision: usize, misp_type: &str, value: &str| {
         json!({
-            "uuid": publication.uuid(set, key).to_string(), "type": misp_type, "category": category(misp_type), "value": value,
-            "to_ids": false, "deleted": publication.is_cancelled(), "timestamp": history.last_revision().0 / 1000,
+            "uuid": uuid.to_string(), "type": misp_type, "category": category(misp_type), "value": value,
+            "to_ids": false, "deleted": publication.is_cancelled(), "distribution": INHERIT,
+            "timestamp": history.revision_time(revision).0 / 1000,
         })
     };
-    let mut all =
-        Vec::from_iter(alert.vulnerabilities.iter().map(|id| attribute(("vulnerabilities", id), "vulnerability", id)));
-    for reference in &alert.references {
-        let key = reference.key();
-        all.push(attribute(("references", &key), if reference.url.is_some() { "link" } else { "text" }, &key));
+    let (mut all, mut present, now) = (Vec::new(), BTreeSet::new(), history.time_of(history.last()));
+    for (kind, misp_type, value) in links(alert) {
+        let uuid = publication.uuid(kind, &value);
+        present.insert(uuid);
+        all.push(attribute(uuid, history.revision_of(uuid, true), misp_type, &value));
     }
-    for item in &alert.indicators {
+    for (uuid, group) in publication.indicators() {
+        let Some(item) = publication.representative(&group, now) else { continue };
+        // The detection flag also changes with the first revision after the start or end of a validity period.
+        let bounds = group.iter().flat_map(|item| [item.valid_from, item.valid_until, alert.expires]).flatten();
+        let passed = bounds.filter(|bound| *bound <= now).max();
+        let flipped = passed.map_or(0, |bound| {
+            let by_version = history.versions.partition_point(|at| *at < bound);
+            by_version.min(history.revisions.partition_point(|at| *at < bound)).min(history.last())
+        });
         let (misp_type, value) = attribute_type_and_value(item);
-        let mut entry = attribute(("indicators", &item.iid), &misp_type, &value);
-        entry["to_ids"] = publication.is_actionable(item, publication.time()).into();
+        let mut entry = attribute(uuid, history.revision_of(uuid, true).max(flipped), &misp_type, &value);
+        entry["to_ids"] = publication.is_actionable(item, now).into();
         let comment = (misp_type == "other").then_some(&*item.kind).into_iter().chain(item.comment.as_deref());
         entry["comment"] = Vec::from_iter(comment).join(": ").into();
         (entry["first_seen"], entry["last_seen"]) = (json!(item.first_seen), json!(item.last_seen));
+        present.insert(uuid);
         all.push(entry);
     }
     // MISP keeps an attribute that is merely absent from the event, so removed elements need explicit tombstones.
-    for (set, key) in history.removed.iter().filter(|(set, _)| !matches!(&**set, "timeline" | "instruction")) {
-        let mut tombstone = attribute((set, key), "other", &format!("withdrawn {}", publication.uuid(set, key)));
-        tombstone["deleted"] = true.into();
-        all.push(tombstone);
+    for kind in [ElementKind::Indicator, ElementKind::Vulnerability, ElementKind::Reference] {
+        for uuid in history.removed(kind, |uuid| present.contains(uuid)) {
+            let mut tombstone =
+                attribute(uuid, history.revision_of(uuid, false), "other", &format!("withdrawn {uuid}"));
+            tombstone["deleted"] = true.into();
+            all.push(tombstone);
+        }
     }
     all
 }
 
 /// Returns the MISP attribute type and value for an indicator.
-fn attribute_type_and_value(item: &Indicator) -> (String, String) {
+pub(super) fn attribute_type_and_value(item: &Indicator) -> (String, String) {
     let pattern = item.pattern.clone().unwrap_or_default();
     let plain = item.value.clone().map(|value| (item.kind.as_str(), value));
     let Some((kind, value)) = plain.or_else(|| parse_simple_pattern(&pattern)) else {
@@ -146,16 +233,18 @@ fn category(kind: &str) -> &'static str {
     }
 }
 
-/// Returns the event's lines in `hashes.csv`, which let MISP correlate values without fetching the event.
-pub fn hashes(publication: Publication<'_>) -> String {
-    let (event, mut lines) = (record_uuid(publication.alert.id), String::new());
-    for attribute in attributes(publication).iter().filter(|attribute| attribute["deleted"] == false) {
-        let [kind, value] = ["type", "value"].map(|field| attribute[field].as_str().unwrap_or_default());
-        for part in value.splitn(kind.split('|').count(), '|') {
-            lines += &format!("{},{event}\n", hex::encode(Md5::digest(part)));
-        }
+/// Returns the MD5 hashes of the event's values for `hashes.csv`, which lets MISP correlate without fetching the event.
+pub fn hashes(publication: Publication<'_>) -> Vec<[u8; 16]> {
+    let (alert, mut hashes) = (publication.alert, Vec::new());
+    if publication.is_cancelled() {
+        return hashes;
     }
-    lines
+    let links = links(alert).map(|(_, kind, value)| (kind.to_owned(), value));
+    for (kind, value) in links.chain(alert.indicators.iter().map(attribute_type_and_value)) {
+        let value = fit(&value);
+        hashes.extend(value.splitn(kind.split('|').count(), '|').map(|part| <[u8; 16]>::from(Md5::digest(part))));
+    }
+    hashes
 }
 
 #[cfg(test)]
@@ -164,11 +253,20 @@ mod tests {
 
     use super::*;
     use crate::export::fixtures::{Fixture, pretty};
+    use crate::export::inventory::Element;
+    use crate::export::record_uuid;
 
     #[test]
     fn events_match_golden_files() {
-        assert_snapshot!("active", pretty(event(Fixture::active().publication())));
-        assert_snapshot!("cancelled", pretty(event(Fixture::cancelled().publication())));
+        assert_snapshot!("active", pretty(event(Fixture::active().publication(), record_uuid)));
+        assert_snapshot!("cancelled", pretty(event(Fixture::cancelled().publication(), record_uuid)));
+    }
+
+    /// Returns a field of the attribute of each indicator.
+    fn of_indicators(fixture: &Fixture, field: &str) -> Vec<Value> {
+        let all = attributes(fixture.publication());
+        let find = |item: &Indicator| all.iter().find(|attribute| attribute["value"] == json!(item.value)).unwrap();
+        fixture.alert.indicators.iter().map(|item| find(item)[field].clone()).collect()
     }
 
     #[test]
@@ -176,14 +274,49 @@ mod tests {
         let mut fixture = Fixture::active();
         fixture.alert.indicators[0].valid_until = Some(fixture.history.created);
         fixture.alert.indicators[2].to_ids = None;
-        let flags =
-            Vec::from_iter(attributes(fixture.publication()).iter().map(|attribute| attribute["to_ids"] == true));
-        assert_eq!(flags[2..5], [false, false, true]);
+        assert_eq!(of_indicators(&fixture, "to_ids"), [false, false, true]);
+    }
+
+    #[test]
+    fn attribute_is_dated_again_only_when_its_validity_has_ended() {
+        let mut fixture = Fixture::active();
+        fixture.alert.indicators[0].valid_until = Some(fixture.history.revisions[0].plus(60_000));
+        let element = Element { kind: ElementKind::Indicator, label: Tlp::Amber, revision: 0, is_held: true };
+        let uuids = Vec::from_iter(fixture.publication().indicators().into_keys());
+        fixture.history.inventory.elements.extend(uuids.into_iter().map(|uuid| (uuid, element)));
+        let [first, second] = [0, 1].map(|revision| fixture.history.revisions[revision].0 / 1000);
+        assert_eq!(of_indicators(&fixture, "timestamp"), [second, first, first]);
+    }
+
+    #[test]
+    fn event_has_nothing_that_misp_drops() {
+        let mut fixture = Fixture::active();
+        (fixture.alert.title, fixture.alert.body) = ("\u{1f525} Пожежа".into(), Some("\u{1f525}".into()));
+        fixture.alert.vulnerabilities = vec!["GHSA-2222-3333-4444".into()];
+        let pattern = Some("[ipv4-addr:value = '192.0.2.7']".to_owned());
+        fixture.alert.indicators.push(Indicator { kind: "stix".into(), pattern, ..Indicator::default() });
+        let event = event(fixture.publication(), record_uuid)["Event"].take();
+        assert!(event["info"] == "\u{fffd} Пожежа" && !event.to_string().contains('\u{1f525}'), "{event}");
+        assert_eq!(event["Attribute"][0]["type"], "text");
+        let same = event["Attribute"].as_array().unwrap().iter().filter(|attribute| attribute["value"] == "192.0.2.7");
+        assert_eq!(Vec::from_iter(same.map(|attribute| attribute["to_ids"] == true)), [true]);
+    }
+
+    #[test]
+    fn distribution_follows_label_and_audience() {
+        let mut fixture = Fixture::active();
+        fixture.alert.audience = None;
+        for (tlp, is_sealed, expected) in [(Tlp::Clear, false, 3), (Tlp::Green, false, 1), (Tlp::Clear, true, 0)] {
+            (fixture.alert.tlp, fixture.history.is_sealed) = (tlp, is_sealed);
+            let event = event(fixture.publication(), record_uuid)["Event"].take();
+            assert!(event["distribution"] == expected && event["EventReport"][0]["distribution"] == 5, "{event}");
+        }
     }
 
     #[test]
     fn feed_indexes_match_golden_files() {
         assert_snapshot!("manifest_entry", pretty(manifest_entry(Fixture::active().publication())));
-        assert_snapshot!("hashes", hashes(Fixture::active().publication()));
+        let hashes = Vec::from_iter(hashes(Fixture::active().publication()).into_iter().map(hex::encode));
+        assert_snapshot!("hashes", hashes.join("\n"));
     }
 }

@@ -9,12 +9,15 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
+use uuid::Uuid;
 use vatra_model::schema::alert_elements::{Indicator, Keyed};
 use vatra_model::schema::enums::{AlertKind, ContactStatus, Handling, Party, Tlp};
 use vatra_model::view::{ContactView, Contents};
-use vatra_model::{MemberCode, RecordId};
+use vatra_model::{MemberCode, RecordId, WallMs};
 
+pub use self::indicators::{indicators_revision, is_indicator_or_observable};
 pub use self::shared::all_shared;
+use super::inventory::ElementKind;
 use super::{
     History, Publication, Publisher, classification, element_uuid, encode_uri, is_cve, record_uuid, strip_empty,
 };
@@ -51,6 +54,11 @@ pub fn may_contain_type(object_type: &str, contents: Option<Contents>) -> bool {
 pub fn version(object: &Value) -> &str {
     let times = [&object["modified"], &object["created"], &object["extensions"][shared::EXTENSION]["modified"]];
     times.into_iter().find_map(Value::as_str).unwrap_or_default()
+}
+
+/// Returns the revision that last changed the object of an element, which the alert has now if `is_present` is set.
+fn revision_of(history: &History, uuid: Uuid, is_present: bool) -> usize {
+    history.revision_of(uuid, is_present).max(history.inventory.restyled)
 }
 
 /// Builder for the STIX objects of one record, with the properties that they share.
@@ -103,8 +111,22 @@ impl<'a> ObjectListBuilder<'a> {
         id
     }
 
-    /// Appends the object for one element of the record, filling in the common properties, and returns its ID.
-    fn add(&mut self, kind: &str, set: &str, key: &str, mut fields: Value) -> Value {
+    /// Appends an object that gets a new version with every change of the record, and returns its ID.
+    fn add(&mut self, kind: &str, set: &str, key: &str, fields: Value) -> Value {
+        self.add_version(kind, element_uuid(self.record, set, key), self.history.modified, fields)
+    }
+
+    /// Appends the object for a current or removed element of an alert, and returns its ID.
+    fn add_element(&mut self, kind: &str, uuid: Uuid, is_present: bool, fields: Value) -> Value {
+        self.add_version(kind, uuid, self.history.version(revision_of(self.history, uuid, is_present)), fields)
+    }
+
+    /// Appends an object, filling in the common properties, and returns its ID.
+    fn add_version(&mut self, kind: &str, uuid: Uuid, modified: WallMs, mut fields: Value) -> Value {
+        // Importers recognise Vatra's own objects by this extension.
+        if fields.get("extensions").is_none() {
+            fields["extensions"] = extension(json!({"record": self.record}));
+        }
         if fields["x_opencti_detection"].is_boolean() || fields["x_opencti_negative"].is_boolean() {
             fields["extensions"][shared::OPENCTI_EXTENSION] = json!({"extension_type": "toplevel-property-extension"});
             if !std::mem::replace(&mut self.has_opencti_definition, true) {
@@ -113,12 +135,12 @@ impl<'a> ObjectListBuilder<'a> {
         }
         fields["type"] = kind.into();
         fields["spec_version"] = "2.1".into();
-        fields["id"] = format!("{kind}--{}", element_uuid(self.record, set, key)).into();
+        fields["id"] = format!("{kind}--{uuid}").into();
         fields["created_by_ref"] = self.author.clone();
         if fields.get("created").is_none() {
             fields["created"] = json!(self.history.created);
         }
-        fields["modified"] = json!(self.history.modified);
+        fields["modified"] = json!(modified);
         fields["object_marking_refs"] = self.markings.clone().into();
         fields["revoked"] = self.is_revoked.then_some(true).into();
         self.push(Cow::Owned(strip_empty(fields)))
@@ -134,48 +156,42 @@ fn report_id(alert: RecordId) -> String {
     format!("report--{}", record_uuid(alert))
 }
 
-/// Returns the objects for an alert: the objects that its report references, the report, the timeline notes and the
-/// translations.
+/// Returns the objects for an alert: its indicators and observables, the other objects that its report references, the
+/// report, the timeline notes and the translations.
 pub fn alert(publication: Publication<'_>) -> Vec<Object> {
     let Publication { alert, history, publisher } = publication;
     let mut objects = ObjectListBuilder::for_alert(publication);
     objects.set_author(publisher, alert.owner);
-    let mut refs: Vec<Value> =
-        alert.sectors.iter().map(|sector| objects.push(Cow::Borrowed(&shared::SECTORS[*sector as usize]))).collect();
+    let (mut refs, mut present, modified) = (Vec::new(), BTreeSet::new(), history.version(history.last()));
+    let mut element = |kind: ElementKind, key: &str| {
+        let uuid = publication.uuid(kind, key);
+        present.insert(uuid);
+        uuid
+    };
+    let context = indicators::add(&mut objects, publication, &mut refs);
+    refs.extend(alert.sectors.iter().map(|sector| objects.push(Cow::Borrowed(&shared::SECTORS[*sector as usize]))));
     refs.extend(alert.countries.iter().map(|code| objects.push(Cow::Owned(shared::country(code)))));
     for id in &alert.vulnerabilities {
         let reference = is_cve(id).then(|| json!({"source_name": "cve", "external_id": id}));
-        refs.push(objects.add(
-            "vulnerability",
-            "vulnerabilities",
-            id,
-            json!({"name": id, "external_references": [reference]}),
-        ));
+        let fields = json!({"name": id, "external_references": [reference]});
+        refs.push(objects.add_element("vulnerability", element(ElementKind::Vulnerability, id), true, fields));
     }
     if let Some(text) = &alert.instruction {
         let fields = json!({"name": format!("What to do about {}", alert.code), "description": text});
-        refs.push(objects.add("course-of-action", "instruction", "", fields));
+        refs.push(objects.add_element("course-of-action", element(ElementKind::Instruction, ""), true, fields));
     }
-    let context = indicators::add(&mut objects, publication, &mut refs);
     // STIX requires a non-empty `object_refs`.
     if refs.is_empty() {
         refs.push(objects.author.clone());
     }
-    let report = objects.add("report", "", "", report(publication, refs, &context));
+    let report = objects.add_version("report", record_uuid(alert.id), modified, report(publication, refs, &context));
     for entry in &alert.timeline {
-        let created = if entry.at <= history.modified { entry.at } else { history.created };
+        let uuid = element(ElementKind::Note, &entry.key());
+        let version = history.version(revision_of(history, uuid, true));
+        let created = if entry.at <= version { entry.at } else { history.created };
         let fields =
             json!({"created": created, "content": entry.text, "authors": [entry.author], "object_refs": [report]});
-        objects.add("note", "timeline", &entry.key(), fields);
-    }
-    for (set, key) in &history.removed {
-        match &**set {
-            "timeline" => objects.add("note", set, key, json!({"content": "Withdrawn", "object_refs": [report]})),
-            "instruction" => {
-                objects.add("course-of-action", set, key, json!({"name": "Withdrawn", "description": "Withdrawn"}))
-            }
-            _ => continue,
-        };
+        objects.add_version("note", uuid, version, fields);
     }
     if !alert.translations.is_empty() {
         // Consumers keep an object that is omitted, so an outdated translation is marked instead.
@@ -183,12 +199,20 @@ pub fn alert(publication: Publication<'_>) -> Vec<Object> {
             let mark = if text.outdated { "[Outdated translation] " } else { "" };
             (lang, json!({"name": format!("{mark}{}", text.title), "description": text.body}))
         });
-        objects.add(
-            "language-content",
-            "translations",
-            "",
-            json!({"object_ref": report, "contents": BTreeMap::from_iter(texts)}),
-        );
+        let fields = json!({"object_ref": report, "contents": BTreeMap::from_iter(texts)});
+        objects.add_version("language-content", element(ElementKind::Translations, ""), modified, fields);
+    }
+    // Vulnerabilities are not overwritten, because platforms merge them by name with those of other sources.
+    for kind in [ElementKind::Note, ElementKind::Instruction, ElementKind::Translations] {
+        for uuid in history.removed(kind, |uuid| present.contains(uuid)) {
+            let text = json!({"name": "Withdrawn", "description": "Withdrawn"});
+            let (kind, fields) = match kind {
+                ElementKind::Note => ("note", json!({"content": "Withdrawn", "object_refs": [report]})),
+                ElementKind::Instruction => ("course-of-action", text),
+                _ => ("language-content", json!({"object_ref": report, "contents": {"en": text}})),
+            };
+            objects.add_element(kind, uuid, false, fields);
+        }
     }
     objects.list
 }
@@ -274,16 +298,14 @@ pub fn sightings(publication: Publication<'_>) -> Vec<Object> {
     }
     let mut objects = ObjectListBuilder::for_alert(publication);
     // A sighting cannot refer to an observable, so that of a context value refers to the report.
-    let indicators =
-        BTreeSet::from_iter(alert.indicators.iter().filter(|item| !alert.is_context(item)).map(|item| &item.iid));
+    let indicators = alert.indicators.iter().filter(|item| !alert.is_context(item));
+    let indicators = BTreeMap::from_iter(indicators.map(|item| (&item.iid, item)));
     for (member, response) in with_sightings {
         objects.set_author(publisher, *member);
         for sighting in &response.sightings {
-            let of = sighting.of.as_ref().filter(|iid| indicators.contains(iid));
-            let of = of.map_or_else(
-                || report_id(alert.id),
-                |iid| format!("indicator--{}", publication.uuid("indicators", iid)),
-            );
+            let of = sighting.of.as_ref().and_then(|iid| indicators.get(iid));
+            let of = of
+                .map_or_else(|| report_id(alert.id), |item| format!("indicator--{}", publication.indicator_uuid(item)));
             let is_negative = !sighting.is_positive();
             let count = if is_negative { Some(0) } else { sighting.count };
             let fields = json!({
@@ -353,7 +375,7 @@ mod tests {
     fn context_values_are_never_live_indicators() {
         let mut fixture = Fixture::active();
         fixture.alert.handling.push(Handling::NoAutomatedAction);
-        fixture.history.removed.clear();
+        fixture.history.inventory.elements.clear();
         let of_type = |fixture: &Fixture, kind: &str| {
             Vec::from_iter(alert(fixture.publication()).into_iter().filter(|object| object["type"] == kind))
         };
@@ -382,12 +404,14 @@ mod tests {
             view.translations.retain(|_, _| keep[5]);
             view.countries.retain(|_| keep[6]);
             history.revisions.truncate(1 + usize::from(keep[7]));
-            history.removed.extend(["timeline", "instruction"].map(|set| (set.to_owned(), "old".to_owned())));
-            history.removed.retain(|_| keep[8]);
+            history.inventory.elements.extend(ElementKind::ALL.map(fixtures::removed));
+            history.inventory.elements.retain(|_, _| keep[8]);
             let (contents, publication) = ((!keep[8]).then(|| fixture.alert.contents()), fixture.publication());
             let objects = alert(publication);
             let kind = |object: &Object| object["type"].as_str().unwrap().to_owned();
             assert!(objects.iter().all(|object| may_contain_type(&kind(object), contents) && !version(object).is_empty()));
+            let mut own = objects.iter().filter(|object| object.get("object_marking_refs").is_some());
+            assert!(own.all(|object| object["extensions"][shared::EXTENSION].is_object()));
             for target in sightings(publication).iter().filter_map(|object| object.get("sighting_of_ref")) {
                 assert!(objects.iter().any(|object| object["id"] == *target));
             }

@@ -7,10 +7,13 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
+use uuid::Uuid;
+use vatra_model::WallMs;
 use vatra_model::observable::{Observable, ValueType};
 use vatra_model::schema::alert_elements::Indicator;
 
-use super::{ObjectListBuilder, extension};
+use super::{ObjectListBuilder, extension, revision_of};
+use crate::export::inventory::ElementKind;
 use crate::export::{Publication, strip_empty};
 use crate::import::patterns::{from_observable, hash_name, quote};
 use crate::indicators::observables;
@@ -18,7 +21,24 @@ use crate::indicators::observables;
 /// Suffix of the domain name in the pattern of a withdrawn indicator (`.invalid`, RFC 6761 section 6.4).
 pub(crate) const WITHDRAWN_SUFFIX: &str = ".withdrawn.invalid";
 
-/// Appends the objects for all current and removed indicators, and their IDs to `refs`.
+/// Returns whether an exported object stands for an indicator. Observables are the only objects without `created`.
+pub fn is_indicator_or_observable(object: &Value) -> bool {
+    object["type"] == "indicator" || object.get("created").is_none()
+}
+
+/// Returns the index of the last revision that changed any indicator or observable of an alert.
+pub fn indicators_revision(publication: Publication<'_>) -> usize {
+    let history = publication.history;
+    if history.last() == 0 {
+        return 0;
+    }
+    let groups = publication.indicators();
+    let removed = history.removed(ElementKind::Indicator, |uuid| groups.contains_key(uuid));
+    let all = groups.keys().chain(&removed);
+    all.map(|uuid| revision_of(history, *uuid, groups.contains_key(uuid))).max().unwrap_or(history.last())
+}
+
+/// Appends the objects for all current and removed indicators in the order of their UUIDs, and their IDs to `refs`.
 ///
 /// Returns the context values that no single observable represents.
 pub(super) fn add<'a>(
@@ -28,7 +48,10 @@ pub(super) fn add<'a>(
 ) -> Vec<&'a Indicator> {
     let Publication { alert, history, .. } = publication;
     let (mut context, mut others) = (BTreeSet::new(), Vec::new());
-    for item in &alert.indicators {
+    let groups = publication.indicators();
+    for (&uuid, group) in &groups {
+        let revision = revision_of(history, uuid, true);
+        let Some(item) = publication.representative(group, history.time_of(revision)) else { continue };
         let is_context = alert.is_context(item);
         if is_context && !publication.is_cancelled() {
             let values = observables(item);
@@ -36,19 +59,19 @@ pub(super) fn add<'a>(
                 ValueType::of(&item.kind).is_some() && matches!(&values[..], [only] if fields(only).is_some());
             others.extend((!is_plain).then_some(item));
             for value in values.iter().filter(|value| context.insert((*value).clone())) {
-                refs.extend(observable(objects, publication, item, value));
+                refs.extend(observable(objects, publication, item, value, history.version(revision)));
             }
         }
         let fields = match is_context || publication.is_cancelled() {
-            false => indicator(publication, item),
+            false => indicator(publication, item, uuid, revision),
             // An earlier revision may have served the value as a live indicator.
-            true if publication.is_cancelled() || history.revisions.len() > 1 => withdrawn(publication, &item.iid),
+            true if publication.is_cancelled() || revision > 0 => withdrawn(publication, uuid),
             true => continue,
         };
-        refs.push(objects.add("indicator", "indicators", &item.iid, fields));
+        refs.push(objects.add_element("indicator", uuid, true, fields));
     }
-    for (set, key) in history.removed.iter().filter(|(set, _)| set == "indicators") {
-        refs.push(objects.add("indicator", set, key, withdrawn(publication, key)));
+    for uuid in history.removed(ElementKind::Indicator, |uuid| groups.contains_key(uuid)) {
+        refs.push(objects.add_element("indicator", uuid, false, withdrawn(publication, uuid)));
     }
     others
 }
@@ -74,20 +97,20 @@ fn observable(
     publication: Publication<'_>,
     item: &Indicator,
     value: &Observable,
+    modified: WallMs,
 ) -> Option<Value> {
     let mut object = fields(value)?;
-    let uuid = publication.uuid(value.type_name(), &value.to_string());
+    let uuid = publication.uuid(ElementKind::Indicator, &format!("observable {} {value}", value.type_name()));
     object["id"] = format!("{}--{uuid}", object["type"].as_str()?).into();
     object["spec_version"] = "2.1".into();
     object["object_marking_refs"] = objects.markings.clone().into();
     object["extensions"] = extension(json!({
-        "iid": item.iid, "modified": publication.history.modified, "comment": item.comment,
-        "first_seen": item.first_seen, "last_seen": item.last_seen,
+        "modified": modified, "comment": item.comment, "first_seen": item.first_seen, "last_seen": item.last_seen,
     }));
     Some(objects.push(Cow::Owned(strip_empty(object))))
 }
 
-fn indicator(publication: Publication<'_>, item: &Indicator) -> Value {
+fn indicator(publication: Publication<'_>, item: &Indicator, uuid: Uuid, revision: usize) -> Value {
     let Publication { alert, history, .. } = publication;
     let (kind, value) = (item.kind.as_str(), item.value.as_deref().unwrap_or_default());
     let (language, pattern) = match item.pattern.clone().or_else(|| from_observable(kind, value)) {
@@ -96,18 +119,21 @@ fn indicator(publication: Publication<'_>, item: &Indicator) -> Value {
         None => ("stix", format!("[x-vatra-value:kind = {} AND x-vatra-value:value = {}]", quote(kind), quote(value))),
     };
     let from = item.valid_from.unwrap_or(history.created);
-    let ends = [item.valid_until, alert.expires, publication.has_ended().then(|| history.last_revision())];
+    let ends = [item.valid_until, alert.expires, publication.has_ended().then(|| history.revision_time(revision))];
     // STIX carries the validity period, so an indicator whose period has yet to start keeps its flag.
-    let is_actionable = publication.is_actionable(item, publication.time().max(from));
+    let is_actionable = publication.is_actionable(item, history.time_of(revision).max(from));
+    // A rule or pattern is too long for a name.
+    let name = item.value.clone().filter(|_| language == "stix");
+    let name = name.unwrap_or_else(|| format!("{kind} {:012x}", uuid.as_u128() & 0xffff_ffff_ffff));
     json!({
-        "name": item.value.as_ref().filter(|_| language == "stix").unwrap_or(&item.iid), "pattern": pattern,
+        "name": name, "pattern": pattern,
         "pattern_type": language, "description": item.comment, "valid_from": from,
         "labels": alert.exercise.as_ref().map(|exercise| [format!("exercise:{}", exercise.name)]),
         "valid_until": ends.into_iter().flatten().min().map(|until| until.max(from.plus(1))),
         // OpenCTI keeps its own end of validity unless the score changes.
         "x_opencti_detection": is_actionable, "x_opencti_score": (!is_actionable).then_some(0),
         "extensions": extension(json!({
-            "iid": item.iid, "to_ids": is_actionable, "first_seen": item.first_seen, "last_seen": item.last_seen,
+            "to_ids": is_actionable, "first_seen": item.first_seen, "last_seen": item.last_seen,
         })),
     })
 }
@@ -115,8 +141,8 @@ fn indicator(publication: Publication<'_>, item: &Indicator) -> Value {
 /// Returns a new version of an indicator whose pattern matches nothing.
 ///
 /// Some consumers ignore both `revoked` and `valid_until`, and would otherwise keep blocking the original value.
-fn withdrawn(publication: Publication<'_>, iid: &str) -> Value {
-    let pattern = format!("[domain-name:value = '{}{WITHDRAWN_SUFFIX}']", publication.uuid("indicators", iid));
+fn withdrawn(publication: Publication<'_>, uuid: Uuid) -> Value {
+    let pattern = format!("[domain-name:value = '{uuid}{WITHDRAWN_SUFFIX}']");
     let from = publication.history.created;
     json!({
         "name": "Withdrawn", "pattern": pattern, "pattern_type": "stix", "valid_from": from, "valid_until": from.plus(1),
