@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::hash::BuildHasher;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use hashbrown::{DefaultHashBuilder, HashTable};
+use hashbrown::{DefaultHashBuilder, HashMap, HashTable};
 use vatra_model::schema::enums::Tlp;
 use vatra_model::view::Summary;
 use vatra_model::{LogId, Position, RecordId, RecordKind, WallMs};
@@ -52,6 +52,28 @@ pub struct ListRow {
     /// The number of the local quarantine rule that withholds the record from readers, if any.
     pub withheld_by: Option<u8>,
     is_pruned: bool,
+    /// Whether [`Listing::revisions`] has the record.
+    has_revisions: bool,
+}
+
+impl ListRow {
+    /// Returns the latest change as a revision. It is the only one unless [`Listing::revisions`] has the record.
+    pub fn as_revision(&self) -> Revision {
+        Revision { position: self.latest, added: self.added, modified: self.modified, summary: self.summary }
+    }
+}
+
+/// An event of a record other than a response. Exported documents get a new version with each (ADR 0082).
+#[derive(Clone, Copy, Debug)]
+pub struct Revision {
+    /// The stream position of the event.
+    pub position: Position,
+    /// See [`ListRow::added`]. Revisions can share a date after a correction of the clock.
+    pub added: WallMs,
+    /// See [`ListRow::modified`].
+    pub modified: WallMs,
+    /// The record's summary after the event.
+    pub summary: Summary,
 }
 
 /// The list rows of all records that have a view.
@@ -63,6 +85,8 @@ pub struct Listing {
     hasher: DefaultHashBuilder,
     /// The IDs of the contacts in `rows`, in the same order. They are few among many alerts.
     contacts: Vec<RecordId>,
+    /// The revisions of the records that have more than one event, oldest first.
+    revisions: HashMap<RecordId, Vec<Revision>>,
     timeline: Timeline,
     /// See [`ClockBounds::served`]. Readers raise it while they hold only a shared reference.
     served_ms: AtomicU64,
@@ -111,7 +135,8 @@ impl Listing {
                     }
                     continue;
                 }
-                listing.upsert(row.record, row.position, row.received, summary);
+                let is_response = event_type(row.kind) == Some(EventType::AlertResponded);
+                listing.apply(row.record, row.position, row.received, summary, is_response);
                 // An unreadable entry past the end of a revoked log, or an unreadable stray, is retracted without an
                 // event. Such records must be checked against their documents too.
                 let may_be_past = || match ends.get(&row.log) {
@@ -175,6 +200,10 @@ impl Listing {
             let is_unserved = served < row.modified && served_to.is_none_or(|last| row.created > last);
             (row.added, row.latest_at) = (self.timeline.next_date(), row.latest_at.min(now));
             row.modified = if is_unserved { row.added } else { row.modified.max(row.added) };
+            for revision in self.revisions.get_mut(&row.record).into_iter().flatten().filter(|it| it.added > now) {
+                revision.added = row.added;
+                revision.modified = if is_unserved { row.modified } else { revision.modified };
+            }
         }
     }
 
@@ -218,12 +247,23 @@ impl Listing {
         self.rows.iter().filter(|row| !row.is_pruned)
     }
 
+    /// Returns the revisions of a record, oldest first, or `None` if it has only [`ListRow::as_revision`].
+    pub fn revisions(&self, row: &ListRow) -> Option<&[Revision]> {
+        row.has_revisions.then(|| self.revisions.get(&row.record)).flatten().map(Vec::as_slice)
+    }
+
+    /// Returns the row of `record`, even if it is hidden.
+    pub fn get_any(&self, record: RecordId) -> Option<&ListRow> {
+        self.slot(&record).map(|slot| &self.rows[slot])
+    }
+
     /// Removes a pruned record. The rows are compacted once more than three quarters of them are pruned.
     pub fn remove(&mut self, record: &RecordId) {
         let is_match = |slot: &u32| self.rows[*slot as usize].record == *record;
         let Ok(found) = self.slots.find_entry(self.hasher.hash_one(record), is_match) else { return };
         let slot = found.remove().0 as usize;
         (self.rows[slot].is_hidden, self.rows[slot].is_pruned) = (true, true);
+        self.revisions.remove(record);
         if self.rows[slot].summary.record_kind == RecordKind::Contact {
             self.contacts.retain(|contact| contact != record);
         }
@@ -235,13 +275,29 @@ impl Listing {
 
     /// Inserts or updates the row of a record that changed at `position`. Calls must be in position order.
     pub fn upsert(&mut self, record: RecordId, position: Position, at: WallMs, summary: Summary) {
+        self.apply(record, position, at, summary, false);
+    }
+
+    /// Like [`Listing::upsert`], for a change that is not a revision if `is_response` is set.
+    pub fn apply(&mut self, record: RecordId, position: Position, at: WallMs, summary: Summary, is_response: bool) {
         let added = self.advance_added(position, at);
         match self.slot(&record) {
             Some(slot) => {
                 let row = &mut self.rows[slot];
+                let previous = row.as_revision();
                 row.modified = added.max(row.modified.plus(1));
                 (row.added, row.lowest_tlp) = (added, row.lowest_tlp.min(summary.tlp));
                 (row.latest, row.latest_at, row.summary, row.is_hidden) = (position, at, summary, false);
+                row.has_revisions = summary.record_kind != RecordKind::Part;
+                if row.has_revisions {
+                    let revisions = self.revisions.entry(record).or_insert_with(|| vec![previous]);
+                    if !is_response {
+                        // A retraction reports the remaining record under a position that it has used before.
+                        let repeated = revisions.pop_if(|last| last.position >= position);
+                        let position = repeated.map_or(position, |last| last.position);
+                        revisions.push(Revision { position, ..row.as_revision() });
+                    }
+                }
             }
             None => {
                 let (created, latest, latest_at, is_hidden) = (position, position, at, false);
@@ -256,6 +312,7 @@ impl Listing {
                     modified: added,
                     lowest_tlp: summary.tlp,
                     is_pruned: false,
+                    has_revisions: false,
                     withheld_by: None,
                     is_hidden,
                 });
@@ -267,6 +324,9 @@ impl Listing {
     fn set_summary(&mut self, record: &RecordId, summary: Summary) {
         if let Some(slot) = self.slot(record) {
             self.rows[slot].summary = summary;
+        }
+        if let Some(last) = self.revisions.get_mut(record).and_then(|revisions| revisions.last_mut()) {
+            last.summary = summary;
         }
     }
 
@@ -374,6 +434,16 @@ mod tests {
         let time = |position, at| listing.corrections().revision_time(Position(position), WallMs(at)).0;
         assert_eq!([time(2, NEXT_YEAR), time(3, NEXT_YEAR + 50)], [NEXT_YEAR, TODAY + 100]);
         assert_eq!(dates(&replay(TODAY + 500, &changes), 2), (TODAY + 200, TODAY + 200));
+    }
+
+    #[test]
+    fn revisions_omit_responses_and_follow_a_correction() {
+        let mut listing = replay(0, &[(1, TODAY), (1, NEXT_YEAR)]);
+        listing.apply(record(1), Position(3), WallMs(TODAY + 100), summary(), true);
+        let row = listing.get(record(1)).expect("record should be listed");
+        let revisions = listing.revisions(row).expect("record should have revisions");
+        let dates = Vec::from_iter(revisions.iter().map(|revision| (revision.added.0, revision.modified.0)));
+        assert_eq!(dates, [(TODAY, TODAY), (TODAY + 101, TODAY + 101)]);
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Read access to views and events, for the API, the event streams and the node's driver.
 
 mod documents;
+pub mod exports;
 mod items;
 mod source_states;
 mod standing;

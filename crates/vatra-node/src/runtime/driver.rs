@@ -19,7 +19,7 @@ use vatra_projection::views::Views;
 use vatra_replica::{CheckedLog, Cost, Input, Now};
 use vatra_site::{RowChange, Site};
 use vatra_store::Commit;
-use vatra_stream::NodeChangeCounts;
+use vatra_stream::{EventType, NodeChangeCounts};
 use vatra_transport::{LinkId, Mesh};
 
 use self::neighbours::Neighbours;
@@ -159,8 +159,10 @@ impl DriverHandle {
         let has_removals = update.stale_to.is_some() || !update.hidden.is_empty() || !update.pruned.is_empty();
         let has_changes = has_removals || !summaries.is_empty();
         let first = summaries.first().map(|(_, position, _)| *position);
+        let responses = update.events.iter().filter(|event| event.event_type == EventType::AlertResponded);
+        let responses = BTreeSet::from_iter(responses.map(|event| event.position));
         for (record, position, summary) in summaries {
-            listing.upsert(record, position, at, summary);
+            listing.apply(record, position, at, summary, responses.contains(&position));
         }
         if let Some(first) = first {
             self.withhold_quarantined(&mut listing, first);

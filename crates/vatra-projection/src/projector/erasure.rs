@@ -25,6 +25,7 @@ use crate::entry_codec::pack_entry;
 use crate::error::{Context, ProjectionError, Result};
 use crate::expiry::{self, Expiry};
 use crate::pending::{self, PENDING_READ_MAX, PendingChange, section_of};
+use crate::views::exports::Residue;
 use crate::views::{DecodedEntry, FLAG_EDITED, all_positions, event_kind, event_type, has_position, tombstone_json};
 
 /// Maximum number of records or entries per commit. A step takes a few milliseconds, during which an urgent alert may
@@ -55,6 +56,8 @@ pub(super) type ErasureQueue = BTreeSet<ErasureStep>;
 struct ErasureRound<'b> {
     round: Round<'b>,
     records: BTreeSet<RecordId>,
+    /// The alerts whose residue is up to date.
+    residues: BTreeSet<RecordId>,
     /// The amount to add to the counter that [`crate::rows::garbage`] reads.
     garbage: u64,
 }
@@ -155,7 +158,7 @@ impl Projector {
             Round::new(self.views.clone(), self.views.reader.snapshot()?, &batch, 0, me, next, &self.state, &skipped);
         (round.now, round.watermark) = (now, self.expiry.watermark);
         round.ledger = self.views.origins.erasure_ledger();
-        let mut work = ErasureRound { round, records: BTreeSet::new(), garbage: 0 };
+        let mut work = ErasureRound { round, records: BTreeSet::new(), residues: BTreeSet::new(), garbage: 0 };
         let rest = match step {
             ErasureStep::Erase(_, log, seq) => (!self.drop_at(&mut work, log, Seq(seq))?).then_some(step),
             ErasureStep::Prune(log, from) => {
@@ -163,7 +166,7 @@ impl Projector {
             }
             ErasureStep::Sweep(after) => self.sweep(&mut work, after)?.map(ErasureStep::Sweep),
         };
-        let ErasureRound { mut round, garbage, records } = work;
+        let ErasureRound { mut round, garbage, records, .. } = work;
         round.parts.retain(|alert, _| !records.contains(alert));
         self.emit_part_notices(&mut round)?;
         round.out.erasure_step = Some((step, rest));
@@ -247,7 +250,8 @@ impl Projector {
                     work.round.review_tombstones(tombstone.record);
                 }
                 if let Some(record) = hidden.and_then(|change| record_of(&change, &decoded)) {
-                    self.drop_from(work, record)?;
+                    let is_erased = work.round.ledger.for_member(origin.member).erased.contains_key(&change);
+                    self.drop_from(work, record, is_erased)?;
                 }
                 let is_due = deleted.contains(&change);
                 work.round.mark_grace_period(&decoded, index, !is_due)?;
@@ -275,7 +279,7 @@ impl Projector {
     }
 
     /// Rebuilds `record` without the changes that the erasure ledger lists as erased or pruned.
-    fn drop_from(&self, work: &mut ErasureRound<'_>, record: RecordId) -> Result<()> {
+    fn drop_from(&self, work: &mut ErasureRound<'_>, record: RecordId, is_erased: bool) -> Result<()> {
         if work.records.contains(&record) {
             return Ok(());
         }
@@ -286,12 +290,39 @@ impl Projector {
             Ok(None) => {}
             Ok(Some(rebuilt)) => {
                 work.records.insert(record);
+                let (alert, is_active) = match &rebuilt.before {
+                    Some(View::Part(part)) => (part.alert, false),
+                    Some(View::Alert(it)) => {
+                        (record, it.status == AlertStatus::Active && !it.expired_at(work.round.now))
+                    }
+                    _ => (record, false),
+                };
+                if is_erased || is_active {
+                    self.keep_residue(work, alert)?;
+                }
                 rebuilt.write(self, &mut work.round, record)?;
             }
             Err(error) if error.is_io() => return Err(error),
             Err(error) => {
                 tracing::error!(%record, error = format!("{error:#}"), "failed to read a record that has dropped changes");
                 self.views.reader.report_inconsistency();
+            }
+        }
+        Ok(())
+    }
+
+    /// Stores what the feeds need to withdraw `alert`, before it or the first of its parts loses changes.
+    fn keep_residue(&self, work: &mut ErasureRound<'_>, alert: RecordId) -> Result<()> {
+        if !work.residues.insert(alert) {
+            return Ok(());
+        }
+        let row = catch_unwind(AssertUnwindSafe(|| self.views.residue_row(&work.round.snapshot, alert)));
+        match row.unwrap_or_else(|_| Err(ProjectionError::corrupt("panic while reading the alert"))) {
+            Ok(row) => work.round.out.commit.index.extend(row.map(|row| (Residue::key(alert), Some(row)))),
+            Err(error) if error.is_io() => return Err(error),
+            // The erasure matters more than the withdrawal.
+            Err(error) => {
+                tracing::error!(%alert, error = format!("{error:#}"), "feeds cannot withdraw an erased alert")
             }
         }
         Ok(())
@@ -370,7 +401,10 @@ impl Projector {
                 let is_gone = !has_position(snapshot, row.record)?;
                 if is_deleted || (is_gone && !is_retraction) {
                     out.commit.deleted.stream.push(row.position);
-                    out.pruned.extend((is_gone && is_retraction).then_some(row.record));
+                    if is_gone && is_retraction {
+                        out.pruned.push(row.record);
+                        out.commit.index.push((Residue::key(row.record), None));
+                    }
                 }
             } else if is_deleted || is_hidden() {
                 self.views.reader.report_inconsistency();

@@ -1,0 +1,317 @@
+//! What the revisions of an alert have exported, and the residue of it that survives an erasure (ADR 0082).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use vatra_formats::export::inventory::{Element, ElementKind, Inventory, Part, Replay, Salt};
+use vatra_formats::export::{Uuid, misp};
+use vatra_model::part::{PartName, part_id};
+use vatra_model::schema::enums::Tlp;
+use vatra_model::view::{AlertView, Summary, View};
+use vatra_model::{Change, IdSource, Position, RecordId, RecordKind, SectionId, WallMs};
+use vatra_store::{ReadError, Snapshot, StreamRow};
+use vatra_stream::EventType;
+
+use super::{Views, all_positions, event_type};
+use crate::Result;
+use crate::error::Context;
+use crate::sealed::seal_document;
+
+/// Key prefix of the index rows that store residues. The record ID follows.
+const RESIDUE_PREFIX: &[u8] = b"residue/";
+/// First byte of a residue that is not encrypted.
+const RESIDUE_FORMAT: u8 = 1;
+/// Maximum number of elements in a residue, which is five times what an alert can have at once. The most recently
+/// changed ones are kept.
+const RESIDUE_ELEMENTS_MAX: usize = 100_000;
+/// Allowance for the revisions that notices have caused, in milliseconds. Each can add a second to the revision time.
+const NOTICES_MS: u64 = 10_000;
+
+/// The stream rows of a record and its parts, without responses.
+pub struct ContentRows {
+    /// The row of the record's first create.
+    pub create: StreamRow,
+    /// All rows, oldest first.
+    pub rows: Vec<StreamRow>,
+    parts: BTreeMap<RecordId, Part>,
+}
+
+/// One revision of a record.
+#[derive(Clone, Copy, Debug)]
+pub struct RevisionRow {
+    /// The stream position of the revision's event.
+    pub position: Position,
+    /// The time in its stream row.
+    pub received: WallMs,
+    /// The record's summary after the event.
+    pub summary: Summary,
+}
+
+/// What a node keeps of an erased alert in order to withdraw it from consumers. It has none of the alert's content.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Residue {
+    /// The position of the alert's first create.
+    pub first: Position,
+    /// The position of the last change that the residue covers.
+    pub last: Position,
+    /// The creation time of the exported objects.
+    pub created: WallMs,
+    /// A revision time that is later than all that consumers have received up to `last`.
+    pub next_revision: WallMs,
+    /// The UUID of the MISP event from which the alert was imported.
+    pub source: Option<Uuid>,
+    /// The exported elements. Only their kinds and labels are stored.
+    pub elements: BTreeMap<Uuid, Element>,
+}
+
+impl Residue {
+    pub(crate) fn key(record: RecordId) -> Vec<u8> {
+        [RESIDUE_PREFIX, &record.0].concat()
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        let mut bytes = vec![RESIDUE_FORMAT];
+        bytes.extend([self.first.0, self.last.0, self.created.0, self.next_revision.0].map(u64::to_be_bytes).concat());
+        bytes.extend(self.source.unwrap_or_default().into_bytes());
+        let mut elements = Vec::from_iter(&self.elements);
+        elements.sort_by_key(|(_, element)| (element.is_held, element.revision));
+        for (uuid, element) in elements.into_iter().rev().take(RESIDUE_ELEMENTS_MAX) {
+            bytes.extend(uuid.into_bytes().into_iter().chain([element.kind as u8, element.label as u8]));
+        }
+        bytes
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Residue> {
+        let (numbers, rest) = bytes.strip_prefix(&[RESIDUE_FORMAT])?.split_first_chunk::<32>()?;
+        let [first, last, created, next_revision] =
+            std::array::from_fn(|index| u64::from_be_bytes(numbers.as_chunks().0[index]));
+        let (source, elements) = rest.split_first_chunk()?;
+        let element = |&[uuid @ .., kind, label]: &[u8; 18]| {
+            let (kind, label) = (*ElementKind::ALL.get(usize::from(kind))?, *Tlp::ALL.get(usize::from(label))?);
+            Some((Uuid::from_bytes(uuid), Element { kind, label, revision: 0, is_held: true }))
+        };
+        Some(Residue {
+            first: Position(first),
+            last: Position(last),
+            created: WallMs(created),
+            next_revision: WallMs(next_revision),
+            source: Some(Uuid::from_bytes(*source)).filter(|uuid| !uuid.is_nil()),
+            elements: elements.as_chunks().0.iter().map(element).collect::<Option<_>>()?,
+        })
+    }
+}
+
+impl ContentRows {
+    /// Returns the creation time of the record's exported objects, given its view.
+    pub fn created(&self, view: Option<&View>) -> WallMs {
+        view.and_then(View::as_alert).map_or(self.create.received, |alert| alert.issued_at.min(self.create.received))
+    }
+}
+
+fn stream_row(snapshot: &Snapshot, position: Position) -> Result<StreamRow> {
+    snapshot.stream_row(position)?.with_context(|| format!("stream row {position} is missing"))
+}
+
+/// Returns the index of the revision that made the change of `row` visible.
+fn revision_of(revisions: &[RevisionRow], row: &StreamRow, is_part: bool) -> usize {
+    let next = revisions.partition_point(|revision| revision.position < row.position);
+    let is_same_commit = |index: usize| revisions.get(index).is_some_and(|revision| revision.received == row.received);
+    // A part that follows an event of its alert in the same commit gets no notice of its own.
+    let is_covered = is_part && next > 0 && is_same_commit(next - 1) && !is_same_commit(next);
+    (next - usize::from(is_covered)).min(revisions.len() - 1)
+}
+
+impl Views {
+    /// Returns the rows of `record`, whose view is `view`, or `None` if it has been erased.
+    ///
+    /// # Errors
+    /// Fails if the store or the record cannot be read.
+    pub fn content_rows(
+        &self,
+        snapshot: &Snapshot,
+        record: RecordId,
+        view: Option<&View>,
+    ) -> Result<Option<ContentRows>> {
+        let mut positions = all_positions(snapshot, record)?;
+        let Some(first) = positions.first() else { return Ok(None) };
+        let create = stream_row(snapshot, *first)?;
+        let listed = view.and_then(View::as_alert).map(AlertView::all_parts).unwrap_or_default();
+        let mut parts = BTreeMap::from_iter(listed.iter().map(|part| (part.id, (part.owner, part.number))));
+        // A revocation can remove parts from the view.
+        if positions.len() > 1
+            && let Change::Create(created) =
+                self.entry(snapshot, create.log, create.seq)?.change(create.change_index)?
+        {
+            for writer in &created.writers {
+                for number in 1..=u16::MAX {
+                    let name = PartName { alert: record, file: None, number };
+                    let part = part_id(name, &created.writers, *writer, created.audience.clone());
+                    if snapshot.id(part)?.is_none() {
+                        break;
+                    }
+                    parts.insert(part, (*writer, number));
+                }
+            }
+        }
+        for part in parts.keys() {
+            positions.extend(all_positions(snapshot, *part)?);
+        }
+        positions.sort_unstable();
+        let mut rows = vec![create];
+        for position in positions.into_iter().filter(|position| *position != create.position) {
+            rows.push(stream_row(snapshot, position)?);
+        }
+        rows.retain(|row| event_type(row.kind) != Some(EventType::AlertResponded));
+        rows.sort_by_key(|row| row.position);
+        Ok(Some(ContentRows { create, rows, parts }))
+    }
+
+    /// Returns the secret from which the UUIDs of a record's elements are derived.
+    ///
+    /// # Errors
+    /// Fails if the record's create cannot be read.
+    pub fn salt(&self, snapshot: &Snapshot, content: &ContentRows) -> Result<Salt> {
+        let entry = self.entry(snapshot, content.create.log, content.create.seq)?;
+        let slot = entry.entry.changes.get(usize::from(content.create.change_index));
+        Ok(Salt::of(slot.and_then(|slot| slot.bytes()).context("the change was erased")?))
+    }
+
+    /// Returns what a consumer with `clearance` may have received from the given revisions of a record.
+    ///
+    /// # Errors
+    /// Fails if a change cannot be read, which includes a missing sealing key.
+    pub fn inventory(
+        &self,
+        snapshot: &Snapshot,
+        content: &ContentRows,
+        revisions: &[RevisionRow],
+        clearance: Tlp,
+    ) -> Result<Inventory> {
+        let Some(first) = revisions.first() else { return Ok(Inventory::default()) };
+        let mut groups = vec![Vec::new(); revisions.len()];
+        for row in &content.rows {
+            groups[revision_of(revisions, row, row.record != content.create.record)].push(row);
+        }
+        let mut replay = Replay::new(content.create.record, self.salt(snapshot, content)?, first.summary);
+        let (mut heads, mut applied) = (BTreeMap::new(), BTreeSet::new());
+        for (index, (revision, rows)) in revisions.iter().zip(groups).enumerate() {
+            if index > 0 {
+                replay.next_revision(revision.summary);
+            }
+            // A notice without a change ends or restores the record, or repeats what consumers may have missed.
+            if rows.is_empty() {
+                replay.reset();
+            }
+            for row in rows {
+                if event_type(row.kind).is_some_and(EventType::is_retraction)
+                    || !applied.insert((row.log, row.seq, row.change_index))
+                {
+                    replay.mark_concurrent();
+                    replay.reset();
+                    continue;
+                }
+                let entry = self.entry(snapshot, row.log, row.seq)?;
+                let (deps, ops) = match entry.change(row.change_index)? {
+                    Change::Create(create) => (Vec::new(), create.ops),
+                    Change::Edit(edit) if edit.section == SectionId::Core => (edit.deps, edit.ops),
+                    _ => continue,
+                };
+                if heads.insert(row.record, entry.change_id(row.change_index)).as_slice() != deps {
+                    replay.mark_concurrent();
+                    // A second create can change the creation time, which every object has.
+                    if deps.is_empty() {
+                        replay.reset();
+                    }
+                }
+                replay.apply(content.parts.get(&row.record).copied(), &ops);
+            }
+        }
+        Ok(replay.finish(clearance))
+    }
+
+    /// Returns the UUID of the MISP event from which `record` was imported, and the position at which it first arrived.
+    ///
+    /// # Errors
+    /// Fails if the store or the record's create cannot be read.
+    pub fn source_event(&self, snapshot: &Snapshot, record: RecordId) -> Result<Option<(Position, Uuid)>> {
+        if let Some(residue) = self.residue(snapshot, record)? {
+            return Ok(residue.source.map(|uuid| (residue.first, uuid)));
+        }
+        let Some(id) = snapshot.id(record)?.filter(|id| id.created > Position(0)) else { return Ok(None) };
+        let row = stream_row(snapshot, id.created)?;
+        let Change::Create(create) = self.entry(snapshot, row.log, row.seq)?.change(row.change_index)? else {
+            return Ok(None);
+        };
+        let IdSource::External(external_id) = &create.id_source else { return Ok(None) };
+        Ok(misp::source_uuid(external_id).map(|uuid| (id.created, uuid)))
+    }
+
+    /// Returns the residue of `record`, or `None` if it was never erased or the row is unreadable.
+    ///
+    /// # Errors
+    /// Fails if the store cannot be read.
+    pub fn residue(&self, snapshot: &Snapshot, record: RecordId) -> Result<Option<Residue>> {
+        let row = match snapshot.index(&Residue::key(record)) {
+            Err(ReadError::Corrupt(_)) => None,
+            row => row?,
+        };
+        Ok(row.and_then(|row| Residue::decode(&self.origins.open_document(&row).ok()??)))
+    }
+
+    /// Builds the row of the residue of `alert`, which is about to lose changes. Returns `None` if the stored row is
+    /// up to date, or if the record is not an alert.
+    pub(crate) fn residue_row(&self, snapshot: &Snapshot, alert: RecordId) -> Result<Option<Vec<u8>>> {
+        let view = self.view(snapshot, alert)?;
+        let Some(content) = self.content_rows(snapshot, alert, view.as_ref())? else { return Ok(None) };
+        let revisions = content.rows.iter().filter(|row| row.record == alert).filter_map(|row| {
+            let summary = Summary::from_bytes(&self.origins.unmasked(*row).summary)?;
+            Some(RevisionRow { position: row.position, received: row.received, summary })
+        });
+        let revisions = Vec::from_iter(revisions.filter(|row| row.summary.record_kind == RecordKind::Alert));
+        let (earlier, last) = (self.residue(snapshot, alert)?, content.rows.last().unwrap_or(&content.create).position);
+        if revisions.is_empty() || earlier.as_ref().is_some_and(|earlier| earlier.last >= last) {
+            return Ok(None);
+        }
+        let mut residue = match earlier {
+            Some(earlier) => earlier,
+            None => Residue {
+                first: content.create.position,
+                created: content.created(view.as_ref()),
+                source: self.source_event(snapshot, alert)?.map(|(_, uuid)| uuid),
+                ..Residue::default()
+            },
+        };
+        let times = content.rows.iter().map(|row| WallMs(row.received.0 / 1_000 * 1_000));
+        let latest = times.fold(residue.next_revision, |previous, at| at.max(previous.plus(1_000)));
+        (residue.last, residue.next_revision) = (last, latest.plus(NOTICES_MS));
+        residue.elements.extend(self.inventory(snapshot, &content, &revisions, Tlp::Red)?.elements);
+        Ok(Some(match self.entry(snapshot, content.create.log, content.create.seq)?.key() {
+            Some(key) => seal_document(&key, &residue.encode()),
+            None => residue.encode(),
+        }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn residue_round_trips_and_keeps_current_elements_at_its_limit() {
+        let element = |number: usize| {
+            let is_held = number > 0;
+            let element = Element { kind: ElementKind::Note, label: Tlp::Amber, revision: 0, is_held };
+            (Uuid::from_u128(!(number as u128)), element)
+        };
+        let mut residue = Residue {
+            first: Position(1),
+            last: Position(2),
+            created: WallMs(3),
+            next_revision: WallMs(4),
+            source: Some(Uuid::from_u128(5)),
+            elements: (0..=RESIDUE_ELEMENTS_MAX).map(element).collect(),
+        };
+        let decoded = Residue::decode(&residue.encode());
+        residue.elements.retain(|_, element| element.is_held);
+        assert!(decoded == Some(residue) && Residue::decode(&[RESIDUE_FORMAT; 40]).is_none());
+    }
+}
