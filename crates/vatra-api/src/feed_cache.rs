@@ -1,4 +1,4 @@
-//! Cache of feed validators and blocklists, which makes polling an unchanged feed cheap.
+//! Cache of feed validators, blocklists and MISP index entries, which makes polling a feed cheap.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -7,6 +7,8 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use vatra_model::schema::enums::Tlp;
 use vatra_model::{RecordId, WallMs};
+
+use crate::feeds::MispIndex;
 
 /// Maximum number of cached files.
 const FILES_MAX: usize = 64;
@@ -41,6 +43,7 @@ pub(crate) struct FeedCache {
     files: Mutex<VecDeque<(String, CachedFile)>>,
     /// Held while a blocklist is built, which bounds memory and lets concurrent clients share the result.
     pub(crate) building: Arc<tokio::sync::Mutex<()>>,
+    pub(crate) misp: MispIndex,
 }
 
 impl FeedCache {

@@ -15,6 +15,7 @@ use vatra_model::exercise::TITLE_PREFIX;
 use self::objects::{CollectionKind, Resource};
 use self::query::Query;
 use crate::context::Call;
+use crate::feeds::selection::{Selection, TAXII_KEYS};
 use crate::middleware::audit::audit_reads;
 use crate::response::problem_response;
 use crate::service::{Service, blocking};
@@ -129,14 +130,15 @@ pub(crate) async fn serve<S: Service>(call: Call<S>) -> Result<Response, Problem
     };
     check_accept(call.request.headers())?;
     let root = |title: &str| json!({"title": title, "versions": [TAXII], "max_content_length": BODY_BYTES_MAX});
-    let segments = Vec::from_iter(path.split('/').skip(1));
+    let segments = Vec::from_iter(Selection::other_segments(path).skip(1));
+    let conditions = Selection::parse(path, &[], TAXII_KEYS, false)?.path;
     if let ["api", root, ..] = segments[..] {
         call.caller.check_realm(root == "exercise")?;
     }
     let resource = match &segments[..] {
         ["taxii2"] => {
             let title = format!("Vatra at {}", call.service().identity().node);
-            let root = if call.caller.is_for_exercises() { "/api/exercise/" } else { "/api/ops/" };
+            let root = format!("/api/{}{conditions}/", if call.caller.is_for_exercises() { "exercise" } else { "ops" });
             json!({"title": title, "default": root, "api_roots": [root]})
         }
         ["api", "ops"] => root("Operations"),
@@ -186,7 +188,10 @@ async fn serve_collection<S: Service>(
     let slot = call.api.shared.pools.searches.acquire(&call.caller, 1)?;
     match (method, collection.contents) {
         (Method::GET, Some(contents)) => {
-            let query = Query::parse(call.query()?, id, call.api.shared.hub.store_id())?;
+            let mut parameters = call.query()?;
+            let (path, conditions) = (call.request.uri().path(), parameters.take_all(TAXII_KEYS));
+            let selection = Selection::parse(path, &conditions, TAXII_KEYS, collection.is_exercise)?;
+            let query = Query::parse(parameters, id, call.api.shared.hub.store_id(), &collection.alias, selection)?;
             let clearance = call.caller.clearance();
             let (response, records) = blocking(call.service().archive(), move |archive| {
                 slot.while_held(objects::page(archive, &contents, collection.is_exercise, clearance, query, resource))

@@ -17,7 +17,7 @@ use crate::context::Call;
 use crate::feed_cache::{CachedContent, CachedFile};
 use crate::middleware::audit::audit_reads;
 use crate::response::filter_problem;
-use crate::service::{Archive, ArchiveEntry, ArchiveQuery, Service, blocking, is_restricted};
+use crate::service::{Archive, ArchiveEntry, ArchiveQuery, Dating, Service, blocking, is_restricted};
 
 /// Everything apart from the records that determines the content of a blocklist.
 #[derive(Debug)]
@@ -93,6 +93,8 @@ impl Request {
             kind: RecordKind::Alert,
             is_exercise: self.is_exercise,
             clearance: self.clearance,
+            filter: None,
+            dating: Dating::LastChange,
             predicate: &predicate,
             newest_first: false,
             limit: usize::MAX,

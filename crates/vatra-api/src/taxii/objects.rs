@@ -1,10 +1,10 @@
 //! Pagination of TAXII collections.
 //!
-//! The objects of a record are adjacent and ordered by the record's last change on this node. The microseconds of
-//! `date_added` number them within the record. Objects shared between records appear on each page before the first
-//! object that references them.
+//! The objects of a record are listed at the date of its last change on this node, and the microseconds of `date_added`
+//! number them. The indicators of an alert stay at the date of the last revision that changed one of them. Objects
+//! shared between records appear before the first object that references them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
@@ -18,7 +18,7 @@ use vatra_model::{Audience, RecordId, RecordKind, WallMs};
 
 use super::query::{ObjectPosition, Query, version_of};
 use super::{STIX, taxii_response};
-use crate::service::{Archive, ArchiveEntry, ArchiveQuery, ExportedRecord};
+use crate::service::{Archive, ArchiveEntry, ArchiveQuery, Dating, ExportedRecord};
 
 /// Number of archive entries selected per batch.
 const SELECT_BATCH_RECORDS: usize = 1_024;
@@ -60,6 +60,14 @@ impl CollectionKind {
         query.types.as_ref().is_none_or(|types| types.iter().any(may_have))
     }
 
+    /// Returns the dates at which the indicators of a record are listed, and its other objects.
+    fn dates(&self, entry: &ArchiveEntry, record: &ExportedRecord, publisher: &Publisher) -> [WallMs; 2] {
+        let (CollectionKind::Alerts(_), Some(alert)) = (self, record.alert(publisher)) else { return [entry.added; 2] };
+        let last = record.dates.last().copied().unwrap_or(entry.added);
+        let indicators = record.dates.get(stix::indicators_revision(alert)).copied().unwrap_or(last);
+        [indicators.max(entry.listed_from), last]
+    }
+
     fn objects(&self, record: &ExportedRecord, publisher: &Publisher) -> Option<Vec<stix::Object>> {
         let alert = record.alert(publisher);
         match self {
@@ -81,6 +89,36 @@ pub(super) enum Resource {
     Versions,
 }
 
+/// An object with its index in its record, and the microseconds of its `date_added`.
+struct Placed<'o> {
+    index: usize,
+    micros: u64,
+    object: &'o stix::Object,
+}
+
+/// Selects the indicators of a record, its other objects or both, together with the shared objects that lead the list.
+///
+/// The places of the indicators do not depend on the other objects, which can change while a client pages through them.
+fn place(objects: &[stix::Object], [has_indicators, has_others]: [bool; 2]) -> Vec<Placed<'_>> {
+    const INDICATOR_MICROS: usize = 700;
+    let shared = objects.iter().take_while(|object| object.get("object_marking_refs").is_none()).count();
+    let split = objects.iter().rposition(|object| stix::is_indicator_or_observable(object)).map_or(0, |last| last + 1);
+    // If there are more objects than microseconds, several share each.
+    let spread = |index: usize, count: usize, micros: usize| index * micros / count.max(micros);
+    let selected = objects.iter().enumerate().filter(|(index, _)| match *index < split {
+        true => has_indicators || (has_others && *index < shared),
+        false => has_others,
+    });
+    let placed = selected.map(|(index, object)| {
+        let micros = match index.checked_sub(split) {
+            None => spread(index, split, INDICATOR_MICROS),
+            Some(index) => INDICATOR_MICROS + spread(index, objects.len() - split, 1_000 - INDICATOR_MICROS),
+        };
+        Placed { index, micros: micros as u64, object }
+    });
+    placed.collect()
+}
+
 struct Page<'q> {
     query: &'q Query,
     resource: Resource,
@@ -93,12 +131,10 @@ struct Page<'q> {
 }
 
 impl Page<'_> {
-    fn add(&mut self, added: WallMs, objects: &[stix::Object]) {
-        // If a record has more than 1,000 objects, several share each microsecond.
-        let objects_per_us = objects.len().div_ceil(1_000);
-        for (index, object) in objects.iter().enumerate().filter(|(_, object)| self.query.matches_id_and_type(object)) {
+    fn add(&mut self, added: WallMs, objects: &[Placed<'_>]) {
+        for &Placed { index, micros, object } in objects.iter().filter(|it| self.query.matches_id_and_type(it.object)) {
             self.has_match = true;
-            let date = WallUs(WallUs::new(added, 0).0 + (index / objects_per_us) as u64);
+            let date = WallUs(WallUs::new(added, 0).0 + micros);
             let is_wanted = (added, index) > self.query.after
                 && date > self.query.added_after
                 && self.query.matches_version(object);
@@ -160,11 +196,14 @@ pub(super) fn page(
     let uuids: Option<Vec<Uuid>> =
         query.ids.as_ref().map(|ids| ids.iter().filter_map(|id| id.split_once("--")?.1.parse().ok()).collect());
     if uuids.is_some() {
-        page.add(SHARED_ADDED, &stix::all_shared(&publisher));
+        page.add(SHARED_ADDED, &place(&stix::all_shared(&publisher), [true; 2]));
     }
     let kind = if matches!(contents, CollectionKind::Roster) { RecordKind::Contact } else { RecordKind::Alert };
     let mut from = if query.is_single_object { WallMs(0) } else { query.after.0.max(query.added_after.to_ms()) };
     let may_match = contents.may_have_type(query, None) && (query.wants_stix_2_1 || query.is_single_object);
+    let dating = if matches!(contents, CollectionKind::Alerts(_)) { Dating::EveryRevision } else { Dating::LastChange };
+    // The dates of the records that are listed again later, so that their other revisions need not be read.
+    let mut known_dates = BTreeMap::<_, [WallMs; 2]>::new();
     while may_match && !page.has_more {
         let is_requested =
             |entry: &ArchiveEntry| uuids.as_ref().is_none_or(|uuids| uuids.iter().any(|uuid| entry.may_contain(uuid)));
@@ -178,6 +217,8 @@ pub(super) fn page(
             kind,
             is_exercise,
             clearance,
+            filter: query.filter.as_ref().filter(|_| kind == RecordKind::Alert),
+            dating,
             predicate: &predicate,
             newest_first: false,
             limit: SELECT_BATCH_RECORDS,
@@ -186,11 +227,22 @@ pub(super) fn page(
             if page.has_more {
                 break;
             }
+            if known_dates.get(&(entry.record, entry.revision)).is_some_and(|dates| !dates.contains(&entry.added)) {
+                continue;
+            }
             let Some(record) = archive.read(entry, clearance)? else { continue };
+            let dates = contents.dates(entry, &record, &publisher);
+            if dates[1] > entry.added {
+                known_dates.insert((entry.record, entry.revision), dates);
+            }
+            if !dates.contains(&entry.added) {
+                continue;
+            }
             let Some(objects) = contents.objects(&record, &publisher) else { continue };
+            let objects = place(&objects, dates.map(|date| date == entry.added));
             // If the record changed while the page was being built, the page already has its earlier version. End the
             // page here.
-            page.has_more = objects.iter().any(|object| {
+            page.has_more = objects.iter().any(|Placed { object, .. }| {
                 object.get("object_marking_refs").is_some()
                     && object["id"].as_str().is_some_and(|id| page.ids.contains(id))
             });

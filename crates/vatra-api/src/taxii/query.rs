@@ -5,13 +5,15 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 use vatra_api_types::Problem;
 use vatra_api_types::limits::PAGE_ITEMS_MAX;
+use vatra_formats::export::named_uuid;
 use vatra_model::WallMs;
 use vatra_model::view::WallUs;
-use vatra_stream::StoreId;
+use vatra_stream::{Filter, StoreId};
 
+use crate::feeds::selection::Selection;
 use crate::service::Archive;
 
-/// Sort position of an object: the time of its record's last change, and its index among that record's objects.
+/// Sort position of an object: the date at which it is listed, and its index among its record's objects.
 pub(super) type ObjectPosition = (WallMs, usize);
 
 pub(super) struct Query {
@@ -26,7 +28,10 @@ pub(super) struct Query {
     /// Requested versions. `None` matches the single stored version.
     pub(super) versions: Option<Vec<WallUs>>,
     pub(super) wants_stix_2_1: bool,
+    pub(super) filter: Option<Filter>,
     store: StoreId,
+    /// A hash of the collection and the filter, to which `next` is bound.
+    scope: u32,
 }
 
 /// Parses a TAXII timestamp (section 2), truncating it to microseconds.
@@ -45,6 +50,8 @@ impl Query {
         mut parameters: vatra_api_types::Query,
         id: Option<&str>,
         store: StoreId,
+        collection: &str,
+        selection: Selection,
     ) -> Result<Query, Problem> {
         let time = |name: &'static str, text: &str| {
             timestamp(text).ok_or_else(|| {
@@ -81,7 +88,9 @@ impl Query {
             types,
             versions: (!times.is_empty() && times.len() == versions.len()).then_some(times),
             wants_stix_2_1,
+            filter: selection.filter,
             store,
+            scope: named_uuid(&[collection.as_bytes(), selection.path.as_bytes()]).as_fields().0,
         };
         if let Some(next) = parameters.take::<String>("next")? {
             query
@@ -92,13 +101,14 @@ impl Query {
     }
 
     fn resume_from(&mut self, next: &str) -> Option<()> {
-        let [store, added, index] = Vec::from_iter(next.split('.'))[..] else { return None };
+        let [store, scope, added, index] = Vec::from_iter(next.split('.'))[..] else { return None };
         let position = (WallMs(added.parse().ok()?), index.parse().ok()?);
         // Times from another store are meaningless here. Restart from the beginning, so that the client misses nothing.
-        if store == self.store.to_string() {
-            self.after = position;
-        } else {
+        if store != self.store.to_string() {
             self.added_after = WallUs(0);
+        } else if scope == self.scope.to_string() {
+            // OpenCTI passes the last `next` of one collection on to the following ones, where it would hide objects.
+            self.after = position;
         }
         Some(())
     }
@@ -114,7 +124,7 @@ impl Query {
     }
 
     pub(super) fn next_cursor(&self, (added, index): ObjectPosition) -> String {
-        format!("{}.{}.{index}", self.store, added.0)
+        format!("{}.{}.{}.{index}", self.store, self.scope, added.0)
     }
 
     pub(super) fn matches_id_and_type(&self, object: &Value) -> bool {

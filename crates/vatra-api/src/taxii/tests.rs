@@ -1,17 +1,20 @@
 //! Tests of TAXII paging, over an archive in memory.
 
+use std::sync::Arc;
+
 use proptest::prelude::*;
 use serde_json::{Value, json};
 use vatra_api_types::ServiceError;
 use vatra_formats::export::{History, Publisher};
-use vatra_model::WallMs;
 use vatra_model::schema::enums::Tlp;
 use vatra_model::view::View;
+use vatra_model::{Position, WallMs};
 use vatra_stream::StoreId;
 
 use super::objects::{CollectionKind, Resource, page};
 use super::query::Query;
-use crate::service::{Archive, ArchiveEntry, ArchiveQuery, ExportedRecord};
+use crate::feeds::selection::Selection;
+use crate::service::{Archive, ArchiveEntry, ArchiveQuery, EventUuids, ExportedRecord};
 
 const STORE: StoreId = StoreId([1; 16]);
 
@@ -45,7 +48,7 @@ impl Alerts {
 
     /// Returns the manifest page for a query string, and its `X-TAXII-Date-Added-Last` header.
     fn manifest(&self, query: &str) -> (Value, String) {
-        let query = Query::parse(vatra_api_types::Query::parse(query).unwrap(), None, STORE).unwrap();
+        let query = parse(query, "alerts");
         let (response, _) =
             page(self, &CollectionKind::Alerts(None), false, Tlp::Green, query, Resource::Manifest).unwrap();
         let last =
@@ -68,7 +71,19 @@ impl Alerts {
     }
 }
 
+fn parse(query: &str, collection: &str) -> Query {
+    Query::parse(vatra_api_types::Query::parse(query).unwrap(), None, STORE, collection, Selection::default()).unwrap()
+}
+
 impl Archive for Alerts {
+    fn is_current(&self, entry: &ArchiveEntry) -> bool {
+        self.0.iter().any(|(added, _)| *added == entry.added)
+    }
+
+    fn event_uuids(&self, _: Tlp) -> Result<Arc<EventUuids>, ServiceError> {
+        Ok(Arc::default())
+    }
+
     fn publisher(&self) -> Publisher {
         Publisher::default()
     }
@@ -90,6 +105,8 @@ impl Archive for Alerts {
             record: view.id(),
             added: *added,
             modified: *added,
+            revision: Position(added.0),
+            listed_from: WallMs(0),
             is_edited: false,
             summary: view.summary(),
         };
@@ -105,7 +122,7 @@ impl Archive for Alerts {
         let history =
             History { created: entry.added, modified: entry.added, revisions: vec![entry.added], ..History::default() };
         let stored = self.0.iter().find(|(added, _)| *added == entry.added);
-        Ok(stored.map(|(_, view)| ExportedRecord { view: view.clone(), history }))
+        Ok(stored.map(|(_, view)| ExportedRecord { view: view.clone(), history, dates: vec![entry.added] }))
     }
 }
 
@@ -148,9 +165,18 @@ fn alert_that_changes_between_pages_is_served_again() {
 }
 
 #[test]
+fn cursor_of_other_collection_is_ignored() {
+    let alerts = Alerts::with(&[2]);
+    for (collection, expected) in [("alerts", 0), ("responses", 2)] {
+        let next = parse("", collection).next_cursor((WallMs(1_800_000_000_000), 0));
+        assert_eq!(of_type(&alerts.read_pages(&format!("next={next}"), 100, true), "indicator").len(), expected);
+    }
+}
+
+#[test]
 fn cursor_of_other_store_restarts_and_restricted_alerts_are_omitted() {
     let mut alerts = Alerts::with(&[2]);
     alerts.store(2, 5, "amber");
-    let ids = alerts.read_pages(&format!("next={}.{}.0", StoreId([2; 16]), u32::MAX), 100, true);
+    let ids = alerts.read_pages(&format!("next={}.0.{}.0", StoreId([2; 16]), u32::MAX), 100, true);
     assert_eq!(of_type(&ids, "indicator").len(), 2);
 }

@@ -1,31 +1,34 @@
 //! Record selection and revision history for the TAXII server and the feeds.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use anyhow::Context;
 use parking_lot::RwLockReadGuard;
 use serde_json::json;
-use vatra_api::{Archive, ArchiveEntry, ArchiveQuery, ExportedRecord};
+use vatra_api::{Archive, ArchiveEntry, ArchiveQuery, Dating, EventUuids, ExportedRecord};
 use vatra_api_types::ServiceError;
-use vatra_formats::export::{History, Publisher};
+use vatra_formats::export::{History, Publisher, RECORD_PREFIX_BYTES, Uuid};
 use vatra_model::exercise::Exercise;
-use vatra_model::part::{PartName, part_id};
-use vatra_model::schema::alert_elements::Keyed;
 use vatra_model::schema::enums::{AlertStatus, Tlp};
 use vatra_model::view::{View, WallUs};
-use vatra_model::{Change, Op, Position, RecordId, RecordKind, SectionId, Value, WallMs};
-use vatra_projection::listing::{Corrections, Listing};
-use vatra_projection::views::{Views, all_positions, event_type};
-use vatra_store::{Snapshot, StreamRow};
-use vatra_stream::EventType;
+use vatra_model::{Position, RecordId, RecordKind, WallMs};
+use vatra_projection::listing::{Corrections, ListRow, Listing, Revision};
+use vatra_projection::views::Views;
+use vatra_projection::views::exports::RevisionRow;
 
 use super::{Inner, disk_error, store_read_error};
 use crate::core::origin_quarantine::OriginFilter;
 use crate::runtime::clock::wall;
 
-/// Fields whose elements are exported as separate objects.
-const SETS: [&str; 5] = ["indicators", "vulnerabilities", "references", "timeline", "instruction"];
+/// Cache of the MISP events from which alerts were imported.
+#[derive(Default)]
+pub(super) struct SourceEvents {
+    /// The result of [`Views::source_event`] for each alert that may have an external ID. It never changes.
+    claims: HashMap<RecordId, Option<(Position, Uuid)>>,
+    /// The latest assignment for each clearance, after the archive's generation at that time.
+    assigned: BTreeMap<Tlp, (u64, Arc<EventUuids>)>,
+}
 
 impl Archive for Inner {
     fn publisher(&self) -> Publisher {
@@ -50,8 +53,8 @@ impl Archive for Inner {
     }
 
     fn select(&self, selection: &ArchiveQuery<'_>) -> Vec<ArchiveEntry> {
-        let ArchiveQuery { kind, is_exercise: of_exercises, clearance, predicate: fits, newest_first, limit } =
-            *selection;
+        let ArchiveQuery { kind, is_exercise: of_exercises, clearance, filter, dating, .. } = *selection;
+        let ArchiveQuery { predicate: fits, newest_first, limit, .. } = *selection;
         let order = |listed: &ArchiveEntry| if newest_first { !listed.added.0 } else { listed.added.0 };
         let (mut selected, mut bound) = (Vec::new(), u64::MAX);
         let listing = self.current_listing();
@@ -61,15 +64,34 @@ impl Archive for Inner {
                 && row.lowest_tlp <= clearance
                 && row.withheld_by.is_none()
         }) {
-            let listed = ArchiveEntry {
-                record: row.record,
-                added: row.added,
-                modified: row.modified,
-                is_edited: row.latest != row.created,
-                summary: row.summary,
+            let only = [row.as_revision()];
+            let mut revisions = listing.revisions(row).unwrap_or(&only);
+            let mut listed_from = WallMs(0);
+            // After a restart, the earlier summaries of an erased alert are unknown, so its stub matches every filter.
+            if let Some(filter) = filter.filter(|_| !row.is_hidden) {
+                let is_match = |it: &Revision| it.summary.tlp <= clearance && filter.matches_summary(&it.summary);
+                let Some(first) = revisions.iter().position(is_match) else { continue };
+                (revisions, listed_from) = (&revisions[first..], revisions[first].added);
+            }
+            let Some(last) = revisions.last() else { continue };
+            let dated = match dating {
+                Dating::LastChange => &only[..],
+                Dating::LastRevision => std::slice::from_ref(last),
+                Dating::EveryRevision => revisions,
             };
-            if order(&listed) < bound && fits(&listed) {
-                selected.push(listed);
+            for same_date in dated.chunk_by(|a, b| a.added == b.added) {
+                let listed = ArchiveEntry {
+                    record: row.record,
+                    added: same_date[0].added,
+                    modified: row.modified,
+                    revision: last.position,
+                    listed_from,
+                    is_edited: row.latest != row.created || row.is_hidden,
+                    summary: row.summary,
+                };
+                if order(&listed) < bound && fits(&listed) {
+                    selected.push(listed);
+                }
             }
             // Keep only the best `limit` rows, so that memory stays bounded while the whole listing is scanned.
             if selected.len() / 2 > limit {
@@ -90,9 +112,73 @@ impl Archive for Inner {
         self.current_listing().replace_cursor(cursor, wall())
     }
 
+    fn is_current(&self, listed: &ArchiveEntry) -> bool {
+        let listing = self.shared.listing.read();
+        let last = |row: &ListRow| listing.revisions(row).and_then(<[_]>::last).map_or(row.added, |last| last.added);
+        listing.get_any(listed.record).is_some_and(|row| last(row) == listed.added)
+    }
+
+    fn event_uuids(&self, clearance: Tlp) -> Result<Arc<EventUuids>, ServiceError> {
+        let (generation, views) = (self.generation(), &self.shared.views);
+        let mut cache = self.source_events.lock();
+        if let Some((_, known)) = cache.assigned.get(&clearance).filter(|(known, _)| *known == generation) {
+            return Ok(known.clone());
+        }
+        // Withheld alerts compete too, so that the end of a quarantine takes no UUID from an event that was served.
+        let is_in_feed = |row: &&ListRow| {
+            row.summary.record_kind == RecordKind::Alert
+                && row.lowest_tlp <= clearance
+                && (clearance >= Tlp::Amber || !row.summary.is_sealed)
+        };
+        let listing = self.shared.listing.read();
+        let (records, rows) = (listing.all().count(), listing.all().filter(is_in_feed));
+        let imports = rows.filter(|row| row.summary.item.is_some()).map(|row| (row.record, row.summary.owner));
+        let imports = Vec::from_iter(imports);
+        drop(listing);
+        if cache.claims.len() > 2 * records {
+            cache.claims = HashMap::new();
+        }
+        let mut claims = Vec::new();
+        for (record, owner) in imports {
+            let claim = match cache.claims.get(&record) {
+                Some(claim) => *claim,
+                None => match source_event(views, record) {
+                    Ok(claim) => *cache.claims.entry(record).or_insert(claim),
+                    Err(error) if disk_error(&error).is_some() => return Err(store_read_error(&error)),
+                    // A corrupt alert is not exported.
+                    Err(_) => None,
+                },
+            };
+            claims.extend(claim.map(|(position, uuid)| (position, uuid, record, owner)));
+        }
+        claims.sort_unstable();
+        let mut uuids = EventUuids::default();
+        if !claims.is_empty() {
+            let prefix = |id: &[u8; 16]| -> [u8; RECORD_PREFIX_BYTES] { std::array::from_fn(|index| id[index]) };
+            let listing = self.shared.listing.read();
+            let derived: HashSet<_> = listing.all().filter(is_in_feed).map(|row| prefix(&row.record.0)).collect();
+            drop(listing);
+            for (_, uuid, record, owner) in claims {
+                // No import can take over the event of another alert.
+                if !derived.contains(&prefix(uuid.as_bytes())) {
+                    uuids.claim(record, owner, uuid);
+                }
+            }
+        }
+        let uuids = Arc::new(uuids);
+        cache.assigned.insert(clearance, (generation, uuids.clone()));
+        Ok(uuids)
+    }
+
     fn read(&self, listed: &ArchiveEntry, clearance: Tlp) -> Result<Option<ExportedRecord>, ServiceError> {
-        let corrections = self.shared.listing.read().corrections().clone();
-        match read(&self.shared.views, &self.shared.origin_filter, listed, &corrections, clearance) {
+        let listing = self.shared.listing.read();
+        let Some(row) = listing.get_any(listed.record) else { return Ok(None) };
+        let mut revisions = listing.revisions(row).map_or_else(|| vec![row.as_revision()], <[_]>::to_vec);
+        let corrections = listing.corrections().clone();
+        drop(listing);
+        // A revision that is newer than the selection must not move a client's cursor past records that it has not seen.
+        revisions.truncate(revisions.partition_point(|revision| revision.position <= listed.revision).max(1));
+        match read(&self.shared.views, &self.shared.origin_filter, listed, &revisions, &corrections, clearance) {
             Ok(published) => Ok(published),
             Err(error) if disk_error(&error).is_some() => Err(store_read_error(&error)),
             Err(error) => {
@@ -115,158 +201,76 @@ impl Inner {
     }
 }
 
+fn source_event(views: &Views, record: RecordId) -> anyhow::Result<Option<(Position, Uuid)>> {
+    Ok(views.source_event(&views.reader.snapshot()?, record)?)
+}
+
 fn read(
     views: &Views,
     filter: &OriginFilter,
     listed: &ArchiveEntry,
+    revisions: &[Revision],
     corrections: &Corrections,
     clearance: Tlp,
 ) -> anyhow::Result<Option<ExportedRecord>> {
     let snapshot = views.reader.snapshot()?;
     let view = views.whole_view(&snapshot, listed.record)?;
-    let mut positions = all_positions(&snapshot, listed.record)?;
-    if positions.len() > 1 {
-        positions.extend(positions_of_parts(views, &snapshot, listed.record, positions[0])?);
-    }
-    if let Some(View::Alert(alert)) = &view {
-        for part in alert.all_parts() {
-            positions.extend(all_positions(&snapshot, part.id)?);
-        }
-    }
-    positions.sort_unstable();
-    positions.dedup();
-    let rows = positions.into_iter().map(|position| {
-        let row = snapshot.stream_row(position)?.with_context(|| format!("stream position {position} is missing"))?;
-        Ok(StreamRow { received: corrections.revision_time(position, row.received), ..row })
-    });
-    let rows = rows.collect::<anyhow::Result<Vec<StreamRow>>>()?;
-    let Some(first) = rows.first() else {
-        let history = History {
-            created: listed.added,
-            modified: listed.modified,
-            revisions: vec![WallMs(listed.modified.0.div_ceil(1_000) * 1_000)],
-            ..History::default()
-        };
-        return Ok(Some(ExportedRecord {
-            view: tombstone(listed, clearance, AlertStatus::Cancelled, "Erased by its owner")?,
-            history,
-        }));
-    };
+    let content = views.content_rows(&snapshot, listed.record, view.as_ref())?;
+    let summary = view.as_ref().map(View::summary).filter(|now| now.tlp <= clearance);
     // After an edit by a quarantined origin, clients keep the version that they have. A withdrawal is never withheld.
-    let is_current =
-        view.as_ref().map(View::summary).is_some_and(|now| !now.status.is_terminal() && now.tlp <= clearance);
-    if let Some(edit) = rows.iter().rfind(|row| event_type(row.kind) != Some(EventType::AlertResponded))
-        && is_current
+    if let Some(edit) = content.as_ref().and_then(|content| content.rows.last())
+        && summary.is_some_and(|now| !now.status.is_terminal())
         && filter.withholds(views, &snapshot, edit)?
     {
         return Ok(None);
     }
-    let issued = view.as_ref().and_then(View::as_alert).map_or(first.received, |alert| alert.issued_at);
+    let has_past = revisions.len() > 1 || summary.is_none();
+    let residue = if has_past { views.residue(&snapshot, listed.record)? } else { None };
     let mut history = History {
-        created: issued.min(first.received),
+        created: residue.as_ref().map_or(listed.added, |residue| residue.created),
         modified: listed.modified,
-        is_expired: listed.summary.is_expired,
+        versions: revisions.iter().map(|revision| revision.modified).collect(),
+        is_expired: listed.summary.is_expired && content.is_some(),
+        is_sealed: listed.summary.is_sealed,
         ..History::default()
     };
-    for row in
-        rows.iter().filter(|row| row.record == listed.record && event_type(row.kind) != Some(EventType::AlertResponded))
-    {
-        // Revision times have a resolution of one second and must be strictly increasing.
-        let earliest = history.revisions.last().map_or(WallMs(0), |last| last.plus(1_000));
-        history.revisions.push(earliest.max(WallMs(row.received.0 / 1_000 * 1_000)));
+    let mut rows = Vec::with_capacity(revisions.len());
+    for &Revision { position, added, summary, .. } in revisions {
+        let create = content.as_ref().map(|content| content.create).filter(|create| create.position == position);
+        let row = if create.is_some() { create } else { snapshot.stream_row(position)? };
+        let received = row.map_or(added, |row| row.received);
+        rows.push(RevisionRow { position, received, summary });
+        // Revision times have a resolution of one second and must be strictly increasing, also across an erasure.
+        let earliest = history.revisions.last().map(|last| last.plus(1_000));
+        let erased = residue.as_ref().filter(|residue| position > residue.last).map(|residue| residue.next_revision);
+        let time = WallMs(corrections.revision_time(position, received).0 / 1_000 * 1_000);
+        history.revisions.push(earliest.max(erased).unwrap_or_default().max(time));
     }
-    // An ending that no change made has no row of its own, but feed consumers fetch only newer revisions.
-    if view.as_ref().and_then(View::as_alert).is_some_and(|alert| alert.end_reason.is_some()) {
-        let earliest = history.revisions.last().map_or(WallMs(0), |last| last.plus(1_000));
-        history.revisions.push(earliest.max(WallMs(listed.modified.0.div_ceil(1_000) * 1_000)));
+    if let Some(content) = &content {
+        let arrival = corrections.revision_time(content.create.position, content.create.received);
+        (history.created, history.salt) =
+            (content.created(view.as_ref()).min(arrival), views.salt(&snapshot, content)?);
+        // This fails if the record's sealing key is unavailable, so that such a record is not mistaken for a retracted one.
+        if has_past {
+            history.inventory = views.inventory(&snapshot, content, &rows, clearance)?;
+        }
     }
-    // This fails if the record's sealing key is unavailable, so that such a record is not mistaken for a retracted one.
-    if rows.len() > 1 || view.is_none() {
-        history.removed = elements_ever_visible(views, &snapshot, &rows, clearance)?;
+    for (uuid, element) in residue.into_iter().flat_map(|residue| residue.elements) {
+        if element.label <= clearance {
+            history.inventory.elements.entry(uuid).or_insert(element);
+        }
+    }
+    if summary.is_none() {
+        history.inventory.reset = revisions.len() - 1;
+        history.inventory.tags.retain(|tag| tag.starts_with("tlp:") || tag.starts_with("vatra:status="));
     }
     let view = match view {
-        Some(view) if view.summary().tlp <= clearance => view,
+        Some(view) if summary.is_some() => view,
         Some(_) => tombstone(listed, clearance, AlertStatus::Superseded, "No longer shared with this recipient")?,
+        None if content.is_none() => tombstone(listed, clearance, AlertStatus::Cancelled, "Erased by its owner")?,
         None => tombstone(listed, clearance, AlertStatus::Cancelled, "Retracted because the signing key was revoked")?,
     };
-    if let Some(alert) = view.as_alert().filter(|_| !history.removed.is_empty()) {
-        let keys: [Vec<String>; 5] = [
-            alert.indicators.iter().map(Keyed::key).collect(),
-            alert.vulnerabilities.clone(),
-            alert.references.iter().map(Keyed::key).collect(),
-            alert.timeline.iter().map(Keyed::key).collect(),
-            alert.instruction.iter().map(|_| String::new()).collect(),
-        ];
-        for (set, keys) in SETS.into_iter().zip(keys) {
-            for key in keys {
-                history.removed.remove(&(set.to_owned(), key));
-            }
-        }
-    }
-    Ok(Some(ExportedRecord { view, history }))
-}
-
-/// Returns the stream positions of all changes to an alert's parts, including parts that a revocation removed from its
-/// view.
-fn positions_of_parts(
-    views: &Views,
-    snapshot: &Snapshot,
-    alert: RecordId,
-    created: Position,
-) -> anyhow::Result<Vec<Position>> {
-    let row = snapshot.stream_row(created)?.with_context(|| format!("stream position {created} is missing"))?;
-    let Change::Create(create) = views.entry(snapshot, row.log, row.seq)?.change(row.change_index)? else {
-        return Ok(Vec::new());
-    };
-    let mut positions = Vec::new();
-    for writer in &create.writers {
-        for number in 1..=u16::MAX {
-            let of_part = all_positions(
-                snapshot,
-                part_id(PartName { alert, file: None, number }, &create.writers, *writer, create.audience.clone()),
-            )?;
-            if of_part.is_empty() {
-                break;
-            }
-            positions.extend(of_part);
-        }
-    }
-    Ok(positions)
-}
-
-/// Returns the set name and key of every element that the record contained at any time when its label was within
-/// `clearance`.
-fn elements_ever_visible(
-    views: &Views,
-    snapshot: &Snapshot,
-    rows: &[StreamRow],
-    clearance: Tlp,
-) -> anyhow::Result<BTreeSet<(String, String)>> {
-    let (mut visible, mut hidden, mut label) = (BTreeSet::new(), BTreeSet::new(), None);
-    for row in rows.iter().filter(|row| !row.is_notice()) {
-        let ops = match views.entry(snapshot, row.log, row.seq)?.change(row.change_index)? {
-            Change::Create(create) => create.ops,
-            Change::Edit(edit) if edit.section == SectionId::Core => edit.ops,
-            _ => continue,
-        };
-        for op in ops {
-            match op {
-                Op::Set { field, value: Value::Text(word) } if field == "tlp" => {
-                    label = label.max(Tlp::find(&word).or(Some(Tlp::Red)))
-                }
-                Op::Set { field, value: Value::Text(_) } if SETS.contains(&&*field) => {
-                    hidden.insert((field, String::new()));
-                }
-                Op::Add { set, key, .. } if SETS.contains(&&*set) => drop(hidden.insert((set, key))),
-                Op::Remove { set, key } => drop(hidden.remove(&(set, key))),
-                _ => {}
-            }
-        }
-        if label.is_some_and(|label| label <= clearance) {
-            visible.extend(std::mem::take(&mut hidden));
-        }
-    }
-    Ok(visible)
+    Ok(Some(ExportedRecord { view, history, dates: revisions.iter().map(|revision| revision.added).collect() }))
 }
 
 /// Builds the placeholder for a record that a consumer may have fetched earlier but can no longer see.

@@ -1,0 +1,128 @@
+//! Cache of each alert's contribution to the MISP manifest and hash list, which cover all alerts.
+//!
+//! An entry is served only for the revision that it was built from, and only to a client that is cleared for its label.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use uuid::Uuid;
+use vatra_formats::export::{Publication, misp, record_uuid};
+use vatra_model::schema::enums::Tlp;
+use vatra_model::{RecordId, WallMs};
+
+/// Maximum size of the cache in bytes. It holds about 300,000 alerts with five indicators each.
+const BYTES_MAX: usize = if cfg!(test) { 2_000 } else { 160 << 20 };
+/// Approximate size of an entry's place in the map, in bytes.
+const SLOT_BYTES: usize = 64;
+/// Time after which an unused entry is removed, in hours. This frees the entries of pruned alerts.
+const UNUSED_HOURS_MAX: u64 = 48;
+
+/// The inputs of an entry: the date of the alert's revision, and a hash of the member names and quarantine rules.
+pub(super) type Version = (WallMs, u64);
+
+/// What the manifest and the hash list contain for one alert.
+#[derive(Debug)]
+pub(super) struct IndexEntry {
+    version: Version,
+    pub(super) label: Tlp,
+    derived_uuid: Uuid,
+    manifest: Box<str>,
+    hashes: Box<[[u8; 16]]>,
+}
+
+impl IndexEntry {
+    pub(super) fn new(publication: Publication<'_>, version: Version, label: Tlp) -> IndexEntry {
+        IndexEntry {
+            version,
+            label,
+            derived_uuid: record_uuid(publication.alert.id),
+            manifest: misp::manifest_entry(publication).to_string().into(),
+            hashes: misp::hashes(publication).into(),
+        }
+    }
+
+    /// Appends the event's member of the manifest object, after a comma. `kept` is its source UUID, if it keeps one.
+    pub(super) fn write_manifest(&self, kept: Option<Uuid>, text: &mut String) {
+        let mut buffer = Uuid::encode_buffer();
+        let uuid: &str = kept.unwrap_or(self.derived_uuid).hyphenated().encode_lower(&mut buffer);
+        text.extend([",\"", uuid, "\":", &self.manifest]);
+    }
+
+    /// Appends the event's lines of `hashes.csv`.
+    pub(super) fn write_hashes(&self, kept: Option<Uuid>, text: &mut String) {
+        let (mut buffer, mut digits) = (Uuid::encode_buffer(), Uuid::encode_buffer());
+        let uuid: &str = kept.unwrap_or(self.derived_uuid).hyphenated().encode_lower(&mut buffer);
+        for hash in &self.hashes {
+            // An MD5 hash has the size of a UUID, whose encoder does not allocate.
+            text.extend([Uuid::from_bytes(*hash).simple().encode_lower(&mut digits), ",", uuid, "\n"]);
+        }
+    }
+
+    fn bytes(&self) -> usize {
+        SLOT_BYTES + size_of::<IndexEntry>() + self.manifest.len() + size_of_val(&*self.hashes)
+    }
+}
+
+/// The cached entries. When the cache is full, further alerts are read for every request. Evicting would be worse,
+/// because every request scans all alerts in the same order.
+#[derive(Debug, Default)]
+pub(crate) struct MispIndex(Mutex<Entries>);
+
+#[derive(Debug, Default)]
+struct Entries {
+    /// Each entry, with the hour of its last use.
+    by_record: HashMap<RecordId, (Arc<IndexEntry>, u64)>,
+    bytes: usize,
+    hour: u64,
+}
+
+impl MispIndex {
+    /// Removes the entries that have not been used recently. Does nothing if called again within the same hour.
+    pub(super) fn expire(&self, now: WallMs) {
+        let (mut entries, hour) = (self.0.lock(), now.0 / 3_600_000);
+        if std::mem::replace(&mut entries.hour, hour) != hour {
+            entries.by_record.retain(|_, (_, used)| used.abs_diff(hour) <= UNUSED_HOURS_MAX);
+            entries.bytes = entries.by_record.values().map(|(entry, _)| entry.bytes()).sum();
+        }
+    }
+
+    pub(super) fn get(&self, record: RecordId, version: Version, clearance: Tlp) -> Option<Arc<IndexEntry>> {
+        let Entries { by_record, hour, .. } = &mut *self.0.lock();
+        let (entry, used) = by_record.get_mut(&record)?;
+        *used = *hour;
+        (entry.version == version && entry.label <= clearance).then(|| entry.clone())
+    }
+
+    /// Replaces the entry of `record`, or only removes it if the new one does not fit.
+    pub(super) fn insert(&self, record: RecordId, entry: Arc<IndexEntry>) {
+        let Entries { by_record, bytes, hour } = &mut *self.0.lock();
+        *bytes -= by_record.remove(&record).map_or(0, |(old, _)| old.bytes());
+        if *bytes + entry.bytes() <= BYTES_MAX {
+            *bytes += entry.bytes();
+            by_record.insert(record, (entry, *hour));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cache_obeys_version_clearance_size_and_age() {
+        let (index, version) = (MispIndex::default(), (WallMs(1), 0));
+        let insert = |number: u8| {
+            let (manifest, hashes) = ("x".repeat(700).into(), Box::default());
+            let entry = IndexEntry { version, label: Tlp::Amber, derived_uuid: Uuid::nil(), manifest, hashes };
+            index.insert(RecordId([number; 16]), Arc::new(entry));
+        };
+        let has = |number: u8, version, clearance| index.get(RecordId([number; 16]), version, clearance).is_some();
+        [1, 2, 1, 3].into_iter().for_each(insert);
+        assert_eq!([1, 2, 3].map(|number| has(number, version, Tlp::Amber)), [true, true, false]);
+        assert!(!has(1, version, Tlp::Green) && !has(1, (WallMs(2), 0), Tlp::Amber));
+        index.expire(WallMs((UNUSED_HOURS_MAX + 1) * 3_600_000));
+        insert(3);
+        assert_eq!([1, 2, 3].map(|number| has(number, version, Tlp::Amber)), [false, false, true]);
+    }
+}
