@@ -143,6 +143,16 @@ pub enum Figure {
     BlocklistPoll,
     /// Relative latency of a conditional request for an unchanged MISP manifest.
     ManifestPoll,
+    /// Time to build and download the MISP manifest for the first time.
+    ManifestBuild,
+    /// Time to download the MISP manifest after one alert has changed.
+    ManifestRefresh,
+    /// Time to download the MISP hash list after one alert has changed.
+    HashesRefresh,
+    /// [`Figure::ManifestRefresh`] relative to the baseline binary.
+    ManifestRefreshRatio,
+    /// [`Figure::HashesRefresh`] relative to the baseline binary.
+    HashesRefreshRatio,
     /// Time to build and download the list of all domains.
     BlocklistBuild,
     /// Peak resident memory until the end of the import.
@@ -307,6 +317,11 @@ impl Figure {
             Figure::Lookup => ("search", "lookup of 10,000 values, half match", "x", Some(AtMost(500.0)), None),
             Figure::BlocklistPoll => ("search", "unchanged blocklist", "x", Some(AtMost(10.0)), None),
             Figure::ManifestPoll => ("search", "unchanged MISP manifest", "x", Some(AtMost(10.0)), None),
+            Figure::ManifestBuild => ("search", "first request for the MISP manifest", "s", None, None),
+            Figure::ManifestRefresh => ("search", "MISP manifest after a change", "s", Some(AtMost(0.44)), None),
+            Figure::HashesRefresh => ("search", "MISP hash list after a change", "s", Some(AtMost(0.54)), None),
+            Figure::ManifestRefreshRatio => ("search", "changed manifest / baseline", "x", Some(AtMost(0.1)), None),
+            Figure::HashesRefreshRatio => ("search", "changed hash list / baseline", "x", Some(AtMost(0.1)), None),
             Figure::BlocklistBuild => ("search", "first request for domain.txt", "s", None, None),
             Figure::SearchImportMemory => ("search", "peak memory after import", "MB", None, None),
             Figure::IndexMemory => ("search", "peak memory after indexing", "MB", None, None),

@@ -14,7 +14,7 @@ use vatra_model::schema::enums::Sector;
 
 use super::latency::{milliseconds, quantile};
 use super::{Figure, Options, Scenario, throughput};
-use crate::lab::{HttpResponse, Lab, LabConfig};
+use crate::lab::{HttpResponse, Lab, LabConfig, text};
 
 const ALERTS_PER_REQUEST: usize = 10_000;
 const VOCABULARY_WORDS: usize = 20_000;
@@ -28,6 +28,9 @@ const SAMPLING_MAX: Duration = Duration::from_secs(3);
 /// Maximum time to build the index or a blocklist, in seconds.
 const BUILD_SECONDS_MAX: u64 = 1_200;
 
+/// Number of alerts up to which the whole MISP feed is downloaded.
+const MISP_ALERTS_MAX: u64 = 500_000;
+
 /// A node that has imported and indexed the alerts.
 struct Loaded {
     lab: Lab,
@@ -38,7 +41,15 @@ struct Loaded {
 
 pub(super) fn measure(options: &Options) -> anyhow::Result<Vec<(Figure, f64)>> {
     let summary = |loaded: &Loaded| anyhow::Ok((loaded.alerts_per_second, peak_mb(&loaded.lab)?));
-    let baseline = options.baseline.as_deref().map(|binary| summary(&load(options, Some(binary))?)).transpose()?;
+    let has_reads = options.scenario != Scenario::SearchImport;
+    let (mut baseline, mut baseline_misp) = (None, None);
+    if let Some(binary) = options.baseline.as_deref() {
+        let loaded = load(options, Some(binary))?;
+        baseline = Some(summary(&loaded)?);
+        // The baseline may have no filters.
+        let is_comparable = has_reads && options.search_alerts <= MISP_ALERTS_MAX;
+        baseline_misp = is_comparable.then(|| measure_misp(&loaded.lab, options.search_alerts)).transpose()?;
+    }
     let loaded = load(options, None)?;
     let (rate, memory) = summary(&loaded)?;
     let mut figures = vec![
@@ -50,11 +61,44 @@ pub(super) fn measure(options: &Options) -> anyhow::Result<Vec<(Figure, f64)>> {
         figures.push((Figure::SearchImportRatio, rate / baseline_rate));
         figures.push((Figure::IndexMemoryRatio, memory / baseline_memory));
     }
-    if options.scenario != Scenario::SearchImport {
+    if has_reads {
         figures.push((Figure::IndexCatchUp, loaded.catch_up.as_secs_f64()));
         figures.extend(measure_reads(&loaded.lab, options.search_alerts)?);
+        let [build, manifest, hashes] = measure_misp(&loaded.lab, options.search_alerts)?;
+        figures.extend([
+            (Figure::ManifestBuild, build),
+            (Figure::ManifestRefresh, manifest),
+            (Figure::HashesRefresh, hashes),
+        ]);
+        if let Some([_, baseline_manifest, baseline_hashes]) = baseline_misp {
+            figures.push((Figure::ManifestRefreshRatio, manifest / baseline_manifest));
+            figures.push((Figure::HashesRefreshRatio, hashes / baseline_hashes));
+        }
     }
     Ok(figures)
+}
+
+/// Returns the seconds for the first download of the MISP manifest, and for a download of the manifest and of the hash
+/// list after one alert has changed.
+fn measure_misp(lab: &Lab, alerts: u64) -> anyhow::Result<[f64; 3]> {
+    let client = lab.client(0);
+    // The client buffers a response, so a larger archive is measured on the part that a filter selects.
+    let is_whole = alerts <= MISP_ALERTS_MAX;
+    let (directory, events) = if is_whole { ("misp", alerts) } else { ("misp/kind=incident", alerts.div_ceil(5)) };
+    let id = text(&client.get("/api/v1/alerts?limit=1&kind=incident")?.expect_status(200)?["items"][0], "id");
+    let download = |file: &str, title: &str| {
+        client.update(&id, &json!({"title": title}))?;
+        let began = Instant::now();
+        let response = client.get(&format!("/feeds/{directory}/{file}"))?;
+        let seconds = began.elapsed().as_secs_f64();
+        let is_complete = match file {
+            "hashes.csv" => response.text.lines().count() as u64 == 5 * events,
+            _ => response.text.contains(title) && response.text.matches("\"Orgc\"").count() as u64 == events,
+        };
+        ensure!(response.status == 200 && is_complete, "{file} is incomplete");
+        Ok(seconds)
+    };
+    Ok([download("manifest.json", "Edit 1")?, download("manifest.json", "Edit 2")?, download("hashes.csv", "Edit 3")?])
 }
 
 /// Starts a node and imports the alerts. This also works with a binary that has no search index.
