@@ -23,15 +23,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("vatra-stream", &["vatra-model", "vatra-store"]),
     (
         "vatra-projection",
-        &[
-            "vatra-model",
-            "vatra-formats",
-            "vatra-seal",
-            "vatra-record",
-            "vatra-replica",
-            "vatra-store",
-            "vatra-stream",
-        ],
+        &["vatra-model", "vatra-formats", "vatra-seal", "vatra-record", "vatra-replica", "vatra-store", "vatra-stream"],
     ),
     ("vatra-transport", &["vatra-model"]),
     ("vatra-site", &["vatra-model"]),

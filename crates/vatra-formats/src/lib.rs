@@ -51,8 +51,8 @@
 pub mod export;
 pub mod import;
 pub mod indicators;
-pub mod reconciliation;
 pub mod origin;
+pub mod reconciliation;
 
 pub use import::{
     Catalogue, Format, ImportDefaults, ImportProblem, Imported, ImportedItem, Importer, ItemLocation, ProblemCause,

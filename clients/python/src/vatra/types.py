@@ -8,6 +8,20 @@ from typing import Literal, TypedDict, Union
 Action = Literal["acknowledge-by", "report-sightings", "patch", "isolate", "monitor"]
 
 
+class _AreaRequired(TypedDict):
+    description: str
+
+
+class _AreaOptional(TypedDict, total=False):
+    circles: list[str]
+    codes: list[str]
+    polygons: list[str]
+
+
+class Area(_AreaRequired, _AreaOptional):
+    pass
+
+
 class Attachment(TypedDict):
     mime: str
     name: str
@@ -307,6 +321,7 @@ _AlertViewRequired = TypedDict("_AlertViewRequired", {
 
 class _AlertViewOptional(TypedDict, total=False):
     actions: list[Action]
+    areas: list[Area]
     attachments: list[Attachment]
     audience: Union[Audience, None]
     body: Union[str, None]
@@ -534,6 +549,7 @@ class _AlertDraftRequired(TypedDict):
 
 _AlertDraftOptional = TypedDict("_AlertDraftOptional", {
     "actions": list[Action],
+    "areas": list[Area],
     "attachments": list[Attachment],
     "audience": Union[list[str], None],
     "body": Union[str, None],
@@ -558,6 +574,7 @@ _AlertDraftOptional = TypedDict("_AlertDraftOptional", {
     "supersedes": list[str],
     "timeline": list[TimelineEntry],
     "translations": dict[str, Translation],
+    "update_only": bool,
     "urgency": Union[Urgency, None],
     "vulnerabilities": list[str],
     "writers": list[str],
@@ -622,6 +639,7 @@ _AlertListItemRequired = TypedDict("_AlertListItemRequired", {
 
 class _AlertListItemOptional(TypedDict, total=False):
     actions: list[Action]
+    areas: list[Area]
     attachments: list[Attachment]
     audience: Union[Audience, None]
     body: Union[str, None]
@@ -713,6 +731,7 @@ _AlertDetailRequired = TypedDict("_AlertDetailRequired", {
 
 class _AlertDetailOptional(TypedDict, total=False):
     actions: list[Action]
+    areas: list[Area]
     attachments: list[Attachment]
     audience: Union[Audience, None]
     body: Union[str, None]
@@ -758,6 +777,14 @@ class ActionChanges1(TypedDict, total=False):
 
 
 ActionChanges = Union[list[Action], ActionChanges1]
+
+
+class AreaChanges1(TypedDict, total=False):
+    add: list[Area]
+    remove: list[str]
+
+
+AreaChanges = Union[list[Area], AreaChanges1]
 
 
 class AttachmentChanges1(TypedDict, total=False):
@@ -826,6 +853,7 @@ SectorChanges = Union[list[Sector], SectorChanges1]
 
 AlertPatch = TypedDict("AlertPatch", {
     "actions": ActionChanges,
+    "areas": AreaChanges,
     "attachments": AttachmentChanges,
     "body": Union[str, None],
     "certainty": Union[Certainty, None],

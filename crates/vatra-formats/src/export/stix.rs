@@ -244,6 +244,7 @@ fn report(publication: Publication<'_>, refs: Vec<Value>, context: &[&Indicator]
         "alert": alert.id, "status": publication.status(), "cancel_disputed": alert.cancel_disputed, "class": alert.class,
         "severity": alert.severity, "urgency": alert.urgency, "certainty": alert.certainty, "audience": alert.audience,
         "onset": alert.onset, "expires": alert.expires, "actions": alert.actions, "attachments": alert.attachments,
+        "areas": alert.areas,
         "supersedes": alert.supersedes, "related": alert.related, "indicators_total": alert.indicators_total,
         "conflict": !alert.conflicts.is_empty(), "context": context,
     });
