@@ -414,6 +414,96 @@ def shortcuts_ignore_a_hidden_row(ua):
     ua.find("[type=search]").send_keys(Keys.CONTROL, "a", Keys.NULL, Keys.BACKSPACE)
 
 
+def areas_survive_an_edit(ua):
+    area = {"description": "Kharkiv", "codes": ["UA-63"], "polygons": ["50,36 50.4,36.5 49.8,37 50,36"], "circles": ["50,36.2 20"]}
+    alert = ua.publish("Power cuts")
+    ua.call("PATCH", f"/alerts/{alert}", {"areas": {"add": [area]}})
+    ua.go(f"#/alert/{alert}/update")
+    ua.until("the title", lambda: ua.value("[name=title]") == "Power cuts")
+    ua.find("[name=title]").send_keys(Keys.END, " continue", Keys.CONTROL, Keys.ENTER)
+    ua.find("h1", "Power cuts continue")
+    assert ua.call("GET", f"/alerts/{alert}")["areas"] == [area]
+    ua.find(".history", "Affected areas")
+    ua.find(".areas svg polygon + circle")
+    ua.click(".areas summary")
+    ua.find(".areas li", "Kharkiv\nUA-63")
+    ua.find(".areas li", "20 km around 50,36.2")
+    ua.check_accessibility("affected areas")
+
+
+def drafts_are_reviewed_in_the_inbox(ua):
+    ua.record_notifications()
+    ua.run("for (const end of ['from', 'to']) localStorage.setItem(`vatra.quiet-${end}`, '00:00')")
+    ua.submit(1, "Phishing domain")
+    ua.submit(2, "Not our sector")
+    ua.go("#/inbox")
+    ua.find(".inbox", "2 drafts are waiting")
+    notifications = "return shown.filter(text => text.includes('waiting for review')).length"
+    ua.until("a notification", lambda: ua.run(notifications))
+    ua.check_accessibility("the inbox")
+    ua.go("#/handover")
+    ua.find(".handover .waiting", "2 drafts")
+    ua.go("#/board")
+    ua.click(".attention .waiting a", "2 drafts from")
+
+    # A draft that is replaced during its review is not released.
+    ua.click(".inbox a", "Phishing domain")
+    ua.find(".inbox td", "bad1[.]example")
+    ua.submit(1, "Phishing kit", modified="2026-01-15T06:00:00.000Z")
+    ua.click(".inbox button", "Release")
+    ua.click(".inbox a", "Phishing kit")
+    ua.click(".inbox button", "Release")
+    ua.find("[data-field=audience] .problem", "Select its recipients")
+    ua.check_accessibility("a draft")
+    ua.click(".inbox .choice label", "TLP:AMBER")
+    ua.click(".inbox .checkboxes label", "LT")
+    ua.click(".inbox button", "Release")
+    ua.find(".inbox", "1 draft is waiting")
+    released = next(item["alerts"][0] for item in ua.call("GET", "/inbox")["items"] if item["state"] == "released")
+    alert = ua.call("GET", f"/alerts/{released}")
+    assert (alert["title"], alert["tlp"], sorted(alert["audience"])) == ("Phishing kit", "amber", ["LT", "UA"]), alert
+
+    ua.click(".inbox a", "Not our sector")
+    ua.click(".inbox button", "Reject")
+    ua.find("dialog [name=reason]").send_keys("not ours", Keys.ENTER)
+    ua.find(".inbox", "No drafts are waiting")
+    assert ua.run(notifications) == 1
+
+    update = ua.submit(1, "Phishing kit, second wave", modified="2026-01-16T06:00:00.000Z")
+    ua.go(f"#/inbox/{update}")
+    ua.find(".inbox .notice", "A release updates TLP:AMBER Phishing kit")
+    ua.find(".inbox [name=audience][value=LT]:checked")
+
+
+def failing_sinks_and_sources_are_shown(ua):
+    polls = []
+
+    class Broken(http.server.BaseHTTPRequestHandler):
+        def do_GET(self):
+            polls.append(self.path)
+            self.send_error(500)
+
+        def log_message(self, *_):
+            pass
+
+    server = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Broken)
+    threading.Thread(target=server.serve_forever, daemon=True).start()
+    url = f"http://127.0.0.1:{server.server_port}/"
+    ua.call("PUT", "/sources/catalogue", {"source": {"kind": "kev", "url": url, "tlp": "clear"}})
+    sink = {"kind": "syslog", "url": "tcp://127.0.0.1:1", "tlp": "green"}
+    ua.call("PUT", "/subscriptions/siem", {"sink": sink, "from_start": True})
+    ua.click("#status-bar a", "with sinks or sources")
+    ua.find("[data-sink=siem]", "Failing since")
+    ua.find("[data-source=catalogue]", "Failing since")
+    ua.check_accessibility("sinks and sources")
+    before = len(polls)
+    ua.click("[data-source=catalogue] button", "Poll now")
+    ua.find("#toast", "Source catalogue could not be polled")
+    assert len(polls) > before
+    ua.call("DELETE", "/sources/catalogue")
+    ua.call("DELETE", "/subscriptions/siem")
+
+
 def every_view_is_accessible(ua):
     for theme in ("dark", "light"):
         ua.command("Emulation.setEmulatedMedia", features=[{"name": "prefers-color-scheme", "value": theme}])
@@ -439,6 +529,9 @@ try:
     indicators_from_paste_to_search(ua, lt)
     incident_on_a_phone(ua, lt)
     shortcuts_ignore_a_hidden_row(ua)
+    areas_survive_an_edit(ua)
+    drafts_are_reviewed_in_the_inbox(ua)
+    failing_sinks_and_sources_are_shown(ua)
     every_view_is_accessible(ua)
     for desk in (ua, lt):
         desk.check_log()

@@ -23,12 +23,12 @@ class Node:
     def __init__(self, url, token):
         self.url, self.token = url, token
 
-    def call(self, method, path, body=None):
+    def call(self, method, path, body=None, root="/api/v1", media_type="application/json"):
         request = urllib.request.Request(
-            f"{self.url}/api/v1{path}",
+            f"{self.url}{root}{path}",
             method=method,
             data=None if body is None else json.dumps(body).encode(),
-            headers={"Authorization": f"Bearer {self.token}", "Content-Type": "application/json"},
+            headers={"Authorization": f"Bearer {self.token}", "Content-Type": media_type, "Accept": media_type},
         )
         with urllib.request.urlopen(request) as response:
             return json.load(response)
@@ -36,6 +36,15 @@ class Node:
     def publish(self, title, **fields):
         draft = {"title": title, "severity": "severe", "kind": "outage", "sectors": ["energy"], "tlp": "green"}
         return self.call("POST", "/alerts", draft | fields)["id"]
+
+    def submit(self, number, name, **properties):
+        """Posts an unlabelled STIX indicator to the inbox. The same `number` makes a new version of the same object."""
+        at = "2026-01-14T06:00:00.000Z"
+        indicator = {"type": "indicator", "spec_version": "2.1", "id": f"indicator--8e2e2d2b-17d4-4cbf-938f-{number:012}"}
+        indicator |= {"created": at, "modified": at, "valid_from": at, "name": name, "pattern_type": "stix"}
+        indicator |= {"pattern": f"[domain-name:value = 'bad{number}.example']", **properties}
+        path, media_type = "/api/ops/collections/inbox/objects/", "application/taxii+json;version=2.1"
+        return self.call("POST", path, {"objects": [indicator]}, "", media_type)["id"]
 
 
 class Desk(Node):

@@ -275,10 +275,12 @@ def handover_fits_two_sheets():
     for alert in alerts[:20]:
         ua.call("POST", f"/alerts/{alert}/comments", {"text": f"{words}\n" * 8, "to": "LT"})
     lt.until("the questions", lambda: sum(item["kind"] == "question" for item in lt.call("GET", "/attention")["items"]) == 20)
+    lt.submit(1, "Phishing domain")
     lt.go("#/handover")
     lt.run("arguments[0].value = arguments[1]", lt.find(".notes textarea"), "Call Kyiv.\n" * 50)
     lt.find(".notes textarea").send_keys("Done.")
     lt.find(".handover .hint", "more")
+    lt.find(".handover .waiting", "1 draft is waiting")
     lt.find(".handover .feeds", "active alerts were imported")
     assert "Catalogue" not in lt.find(".handover").text
     pdf = base64.b64decode(lt.command("Page.printToPDF", preferCSSPageSize=True)["data"])

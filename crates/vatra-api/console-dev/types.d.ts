@@ -48,10 +48,10 @@ declare global {
 
   type ItemOf<P extends ListPath> = DataOf<'GET', P> extends { items: (infer Item)[] } ? Item : never;
 
-  /** The arguments of an operation. `id` replaces `{id}` in the path. */
+  /** The arguments of an operation. `id` replaces the placeholder in the path. */
   type RequestOptions<M extends Method, P extends keyof Routes> = Option<
     'id',
-    P extends `${string}{id}${string}` ? string : undefined
+    P extends `${string}{${string}` ? string : undefined
   > & {
     query?: QueryOf<M, P>;
     body?: BodyOf<M, P>;
@@ -60,7 +60,7 @@ declare global {
   };
 
   /** The options as a rest parameter, so that they are required only if the path has a placeholder. */
-  type RequestArguments<M extends Method, P extends keyof Routes> = P extends `${string}{id}${string}`
+  type RequestArguments<M extends Method, P extends keyof Routes> = P extends `${string}{${string}`
     ? [options: RequestOptions<M, P>]
     : [options?: RequestOptions<M, P>];
 
@@ -97,6 +97,8 @@ declare global {
     /** The attention items that need an alarm. */
     addedItems: AttentionItem[];
     isFirstAttention?: boolean;
+    /** Whether the inbox has drafts of a submitter that had none waiting. */
+    hasNewDrafts?: boolean;
     /** Whether events may have been missed, so that views must fetch their data again. */
     isReloaded?: boolean;
     isClaims?: boolean;

@@ -2,7 +2,16 @@
 
 import state, { ownMember } from './state.js';
 import { h, setChildren } from './dom.js';
-import { ESCALATION_MS, attentionItems, escalatedItems, headline, identityOf, itemText } from './attention.js';
+import {
+  ESCALATION_MS,
+  attentionItems,
+  draftCount,
+  escalatedItems,
+  headline,
+  identityOf,
+  itemText,
+  waitingDrafts,
+} from './attention.js';
 import { errorLine, openDialog } from './dialog.js';
 import { label, rich, t } from './i18n.js';
 import { tlpText } from './icons.js';
@@ -124,6 +133,8 @@ export function raiseAlarms(changes) {
     notifyCount(attentionItems().length);
   }
   announceItems(changes.addedItems);
+  if (changes.hasNewDrafts && !isQuiet())
+    notify(t('inbox.waiting', { count: draftCount(waitingDrafts()) }), '#/inbox', { tag: 'inbox' });
   if (changes.arrived.size && isOn('rest') && !isQuiet()) announceRoutine(changes);
 }
 

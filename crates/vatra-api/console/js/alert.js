@@ -15,6 +15,7 @@ import { openEndDialog, openResponseDialog } from './alert-dialogs.js';
 import { alertHeader } from './alert-header.js';
 import { deliverySection, detailsSection, historySection, relatedSection } from './alert-sidebar.js';
 import { ApiError, NetworkError, fetchAll, isStaleWrite, messageOf, request } from './api.js';
+import { areasSection } from './areas.js';
 import { attachmentsSection } from './attachments.js';
 import { alertAttention } from './attention-list.js';
 import { commentThread } from './comments.js';
@@ -70,6 +71,7 @@ export function openAlert(main, { id = '', parameters }) {
   const content = h('div');
   const thread = commentThread(id);
   const attention = alertAttention(id, thread.compose);
+  const areas = areasSection();
   const attachments = attachmentsSection(id);
   const indicators = indicatorTable(() => required(alert));
   const ownStatus = h('div');
@@ -83,7 +85,7 @@ export function openAlert(main, { id = '', parameters }) {
     h(
       'div',
       { class: 'columns' },
-      h('div', content, attachments.element, thread.element, indicators.element),
+      h('div', content, areas.element, attachments.element, thread.element, indicators.element),
       h(
         'aside',
         h('section', { class: 'own-response', id: 'own-response', tabindex: -1 }, ownStatus, detailsForm),
@@ -210,6 +212,7 @@ export function openAlert(main, { id = '', parameters }) {
       responseTable(alert, reach, memberOrder),
     );
     attention.render();
+    areas.update(alert.areas);
     attachments.update(alert, etag, canWrite());
     thread.render(alert);
     indicators.update(etag);

@@ -84,7 +84,7 @@ function urlOf(path, { id = '', query = {} }) {
   const parameters = Object.entries(query).filter(([, value]) => value !== undefined);
   const search = new URLSearchParams(parameters.map(([name, value]) => [name, String(value)])).toString();
   const root = path === '/login' ? '' : ROOT;
-  return `${root}${path.replace('{id}', encodeURIComponent(id))}${search && `?${search}`}`;
+  return `${root}${path.replace(/\{\w+\}/, encodeURIComponent(id))}${search && `?${search}`}`;
 }
 
 /**

@@ -1,6 +1,6 @@
 // The application shell: sign-in, header, keyboard shortcuts and routing.
 
-import state, { currentUser, subscribe } from './state.js';
+import state, { currentUser, hasRole, subscribe } from './state.js';
 import { h, kbd, required, setChildren, svg } from './dom.js';
 import { alarmState, openAlarmSettings, raiseAlarms, remind, resumeAudioOnInput } from './alarm.js';
 import { openAlert } from './alert.js';
@@ -14,6 +14,8 @@ import { openHandover } from './handover.js';
 import { openHelp } from './help.js';
 import { IS_REVIEWED, LOCALE, OTHER_LANGUAGE, label, rich, switchLanguage, t } from './i18n.js';
 import { tlpText } from './icons.js';
+import { openInbox, openSubmission } from './inbox.js';
+import { openIntegrations } from './integrations.js';
 import { markPrintedPages } from './marking.js';
 import { openMesh } from './mesh.js';
 import { getPreference, setPreference } from './preferences.js';
@@ -30,6 +32,9 @@ const ROUTES = [
   [/^#\/alert\/(\w+)$/, openAlert],
   [/^#\/publish$/, openForm],
   [/^#\/mesh$/, openMesh],
+  [/^#\/integrations$/, openIntegrations],
+  [/^#\/inbox\/([\w-]+)$/, openSubmission],
+  [/^#\/inbox$/, openInbox],
   [/^#\/roster$/, openRoster],
   [/^#\/handover$/, openHandover],
   [/^/, openBoard],
@@ -39,6 +44,7 @@ const TABS = [
   ['#/mesh', t('mesh.title'), '2'],
   ['#/roster', t('roster.title'), '3'],
   ['#/handover', t('handover.title'), '4'],
+  ['#/inbox', t('inbox.title'), '5'],
 ];
 const RETRY_MS = 1000;
 const THEMES = ['auto', 'dark', 'light'];
@@ -104,7 +110,9 @@ function renderHeader() {
     h(
       'nav',
       { 'aria-label': t('app.navigation') },
-      TABS.map(([href, name, digit]) => h('a', { href, title: t('app.shortcut', { key: digit }) }, name)),
+      TABS.filter(([href]) => href !== '#/inbox' || hasRole('contributor')).map(([href, name, digit]) =>
+        h('a', { href, title: t('app.shortcut', { key: digit }) }, name),
+      ),
     ),
     h('span', { class: 'search' }, search, kbd('/')),
     h('span', { class: 'grow' }),
@@ -260,6 +268,9 @@ const SHORTCUTS = {
   },
   4: () => {
     location.hash = '#/handover';
+  },
+  5: () => {
+    location.hash = '#/inbox';
   },
   '/': () => {
     search.focus();

@@ -4,7 +4,7 @@ import state, { ACKNOWLEDGEABLE_KINDS, byUrgency, isObserver, ownMember, readOnl
 import { h, patch } from './dom.js';
 import { acknowledgement, respondIfUnchanged } from './alert-dialogs.js';
 import { messageOf, request } from './api.js';
-import { attentionItems, headline, identityOf, itemDetail, itemText, itemsOf } from './attention.js';
+import { attentionItems, headline, identityOf, itemDetail, itemText, itemsOf, waitingDrafts } from './attention.js';
 import { formatNumber, t } from './i18n.js';
 import { outdatedTag, restriction, severityIcon } from './icons.js';
 import { refreshAttention } from './live-updates.js';
@@ -116,6 +116,18 @@ export function alertAttention(id, onReply) {
   return { element, render };
 }
 
+/** @param {Api<'WaitingDrafts'>} waiting */
+const submitter = ({ by, drafts, since }) =>
+  h(
+    'li',
+    h(
+      'a',
+      { class: 'link', href: `#/inbox?by=${encodeURIComponent(by)}` },
+      t('inbox.waitingFrom', { count: drafts, name: by }),
+    ),
+    h('small', formatTime(since)),
+  );
+
 /** Creates the list for the board, grouped by alert. */
 export function attentionPanel() {
   const element = h('section', { class: 'attention panel', tabindex: 0, 'aria-labelledby': 'attention-title' });
@@ -165,11 +177,14 @@ export function attentionPanel() {
         state.attentionError && h('p', { class: 'problem' }, t('attention.failed', { reason: state.attentionError })),
         state.attention?.truncated && h('p', { class: 'stale' }, t('attention.truncated')),
         !items.length &&
+          !waitingDrafts().length &&
           !state.attentionError &&
           h('p', { class: 'hint' }, state.attention ? t('attention.empty') : t('common.loading')),
       ),
       h('div', order.slice(0, limit).map(itemsOf).map(group)),
       order.length > limit && h('button', { onclick: showMore }, t('attention.more', { count: order.length - limit })),
+      waitingDrafts().length > 0 &&
+        h('article', { class: 'waiting' }, h('h3', t('inbox.title')), h('ul', waitingDrafts().map(submitter))),
     );
   }
 

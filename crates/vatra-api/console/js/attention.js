@@ -13,6 +13,12 @@ export const ESCALATION_MS = 10 * 60000;
 /** Returns the open items, most urgent first. The list is empty until it has loaded. */
 export const attentionItems = () => state.attention?.items ?? [];
 
+/** Returns the drafts that wait in the inbox, by submitter. */
+export const waitingDrafts = () => state.attention?.inbox ?? [];
+
+/** @param {Api<'WaitingDrafts'>[]} inbox */
+export const draftCount = inbox => inbox.reduce((sum, { drafts }) => sum + drafts, 0);
+
 /** @param {string} id */
 export const itemsOf = id => attentionItems().filter(item => item.alert === id);
 

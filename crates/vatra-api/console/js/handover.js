@@ -3,7 +3,7 @@
 import state, { nameOf } from './state.js';
 import { h, patch, separated, setChildren } from './dom.js';
 import { messageOf, request } from './api.js';
-import { headline, itemDetail } from './attention.js';
+import { draftCount, headline, itemDetail } from './attention.js';
 import { formatNumber, label, t } from './i18n.js';
 import { restriction, severityIcon } from './icons.js';
 import { phoneLink } from './phones.js';
@@ -16,6 +16,8 @@ import { HOUR_MS, formatDateTime, formatTime, now } from './time.js';
 const LINES_MAX = 54;
 /** An attention item with a diff, a text or a number takes up to this many lines. */
 const ITEM_LINES = 3;
+/** The summary of the inbox takes one line and a margin. */
+const INBOX_LINES = 2;
 const MEMBERS_MAX = 20;
 const NOTES_CHARS_MAX = 600;
 const NOTES_LINES_MAX = 6;
@@ -92,6 +94,7 @@ function alertSections(report) {
     separated(' · ', alert.status !== 'active' && label('alertStatus', alert.status), alert.missing.join(' '));
   /** @param {Api<'DutyAlert'>[]} alerts */
   const withoutFeeds = alerts => alerts.filter(alert => alert.class !== 'bulk');
+  const { inbox = [] } = report.attention;
   const lists = [
     { title: t('handover.awaiting'), alerts: report.unanswered, note: received },
     { title: t('handover.changed'), alerts: report.changed_since_answer, note: received },
@@ -100,7 +103,7 @@ function alertSections(report) {
   ];
   const [itemCount, ...counts] = allocateRows(
     [items.map(item => (itemDetail(item) ? ITEM_LINES : 1)), ...lists.map(({ alerts }) => alerts.map(() => 1))],
-    LINES_MAX,
+    LINES_MAX - (inbox.length ? INBOX_LINES : 0),
   );
   return [
     section(
@@ -109,6 +112,16 @@ function alertSections(report) {
       items.slice(0, itemCount).map(item => row(item, item.alert, h('b', headline(item)), itemDetail(item))),
       report.attention.truncated,
     ),
+    inbox.length > 0 &&
+      h(
+        'p',
+        { class: 'waiting' },
+        separated(
+          ' · ',
+          h('a', { href: '#/inbox' }, h('b', t('inbox.waiting', { count: draftCount(inbox) }))),
+          ...inbox.map(({ by, drafts }) => h('bdi', `${by} (${formatNumber(drafts)})`)),
+        ),
+      ),
     lists.map(({ title, alerts, note }, index) =>
       section(
         title,

@@ -8,7 +8,7 @@ import { MEMBER_STATUSES, severityIcon, statusIcon, statusLabel } from './icons.
 
 /** @type {[keys: string[], description: string][]} */
 const SHORTCUTS = [
-  [['1', '2', '3', '4'], t('help.views')],
+  [['1', '2', '3', '4', '5'], t('help.views')],
   [['j', 'k'], t('help.move')],
   [['Enter'], t('help.open')],
   [['Esc'], t('help.back')],

@@ -181,6 +181,7 @@ async function loadAttention() {
     });
   }
   const added = previous ? addedItems(previous, outcome, attentionAt) : [];
+  const hasNewDrafts = previous && outcome.inbox?.some(({ by }) => !previous.inbox?.some(item => item.by === by));
   [state.attention, state.attentionError, attentionAt] = [outcome, null, requestedAt];
   if (!hadError && JSON.stringify(previous) === JSON.stringify(outcome)) return;
   // Only a changed instruction affects the row of an alert.
@@ -188,6 +189,7 @@ async function loadAttention() {
   emit(changes => {
     changes.attention = new Set([...(changes.attention ?? []), ...rows.map(item => item.alert)]);
     changes.addedItems.push(...added);
+    changes.hasNewDrafts ||= Boolean(hasNewDrafts);
     changes.isFirstAttention ||= !previous;
   });
 }

@@ -35,6 +35,7 @@ function summary() {
     ),
     h('span', t('mesh.store', { state: label('storeState', store.state) })),
     h('span', { title: t('mesh.digestTooltip') }, rich('mesh.digest', { digest: h('code', digest.slice(0, 8)) })),
+    h('a', { class: 'link', href: '#/integrations' }, t('integrations.title')),
   );
 }
 
@@ -101,23 +102,25 @@ function table(peers) {
   );
 }
 
-/** @param {(Api<'Issue'> & Partial<Pick<Api<'Finding'>, 'remedy'>>)[]} findings */
+/** @param {string} text */
+const sentence = text => inlineCode(text.replace(/^./, letter => letter.toUpperCase()));
+
+/** @param {Api<'Issue'> & Partial<Pick<Api<'Finding'>, 'remedy'>>} finding */
+export const issueItem = ({ severity, message, since, remedy }) =>
+  h(
+    'li',
+    { class: severity },
+    h('p', h('b', sentence(message)), since && h('small', ' ', formatAgo(since))),
+    remedy && h('p', sentence(remedy)),
+  );
+
+/** @param {Parameters<typeof issueItem>[0][]} findings */
 function issues(findings) {
-  /** @param {string} text */
-  const sentence = text => inlineCode(text.replace(/^./, letter => letter.toUpperCase()));
-  /** @param {(typeof findings)[number]} finding */
-  const item = ({ severity, message, since, remedy }) =>
-    h(
-      'li',
-      { class: severity },
-      h('p', h('b', sentence(message)), since && h('small', ' ', formatAgo(since))),
-      remedy && h('p', sentence(remedy)),
-    );
   return h(
     'section',
     { class: 'issues' },
     h('h2', t('mesh.problems')),
-    findings.length ? h('ol', findings.map(item)) : h('p', t('mesh.noProblems')),
+    findings.length ? h('ol', findings.map(issueItem)) : h('p', t('mesh.noProblems')),
     !hasRole('operator') && h('p', { class: 'hint' }, t('mesh.remediesHidden')),
   );
 }

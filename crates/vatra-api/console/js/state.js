@@ -215,6 +215,10 @@ export const byUrgency = (a, b) =>
   CLASSES.indexOf(a.class) - CLASSES.indexOf(b.class) ||
   SEVERITIES.indexOf(a.severity) - SEVERITIES.indexOf(b.severity);
 
+/** Returns the node's issues that concern sinks, subscriptions and sources. */
+export const integrationIssues = () =>
+  state.status.issues.filter(({ code }) => /^(sink-|source-|dead-letters$|paused$)/.test(code));
+
 export const exercises = () => state.exercises ?? [];
 
 /** Returns our member's contacts, sorted by name. */

@@ -3,6 +3,7 @@
 import state, {
   connectionOf,
   fullNameOf,
+  integrationIssues,
   isUnreachable,
   needsVerification,
   onDuty,
@@ -46,6 +47,11 @@ function attention() {
 function unverifiedContacts() {
   const count = ownContacts().filter(needsVerification).length;
   return count > 0 && item('late', '#/roster', t('contacts.unverified', { count }));
+}
+
+function failingIntegrations() {
+  const count = integrationIssues().filter(issue => issue.severity !== 'note').length;
+  return count > 0 && item('late', '#/integrations', t('statusBar.integrations', { count }));
 }
 
 /** Names the second person on our own shift, with a phone number. */
@@ -160,6 +166,7 @@ export function renderStatusBar() {
     streamFailure(status),
     outages(others, unreachable),
     backlogs(others),
+    failingIntegrations(),
     unverifiedContacts(),
     !IS_REVIEWED && h('span', { class: 'unreviewed' }, t('app.unreviewed')),
     h('span', { class: 'reachable', title: others.map(fullNameOf).join('; ') }, summary),
