@@ -360,6 +360,38 @@ fn alert_that_has_matched_a_filter_stays_in_it() -> Result<()> {
 }
 
 #[test]
+fn raised_label_withdraws_an_alert_from_a_filter_and_after_an_erasure() -> Result<()> {
+    let mut lab = Lab::running(&LabConfig::of(&["UA"]))?;
+    let id = publish(lab.client(0), "Raised", "clear", json!({"indicators": domains("a", 0..1)}))?;
+    let token = text(&vatra(&lab, 0, "token add --name low --role subscriber --tlp clear")?, "token");
+    let (mut low, mut filtered) = (Consumers::default(), Consumers::with_conditions("/tlp=clear"));
+    let (value, none) = (BTreeSet::from(["a0.example.org".to_owned()]), BTreeSet::new());
+    ensure!(low.act_on(&lab.client(0).with_token(&token), &value)? && filtered.act_on(lab.client(0), &value)?);
+    lab.client(0).update(&id, &json!({"tlp": "green", "title": "secret"}))?;
+    ensure!(filtered.act_on(lab.client(0), &none)?);
+    assert_eq!(filtered.0.titles(), BTreeSet::from(["SUPERSEDED: No longer shared with this recipient"]));
+
+    lab.client(0).post(&format!("/api/v1/erasures/{id}"), &json!({"reason": "test"}))?;
+    lab.wait_until(SECONDS_MAX, "the erasure", || Ok(!lab.client(0).has_alert(&id)?))?;
+    lab.node_mut(0).kill()?;
+    lab.start(0)?;
+    let client = lab.client(0).with_token(&token);
+    lab.wait_until(SECONDS_MAX, "the withdrawal", || low.act_on(&client, &none)).map(drop)
+}
+
+#[test]
+fn stub_obeys_the_owner_filter() -> Result<()> {
+    let lab = Lab::running(&LabConfig::of(&["UA"]))?;
+    let client = lab.client(0);
+    let id = publish(client, "Claim", "green", json!({"external_id": format!("misp:{SOURCE}")}))?;
+    client.post(&format!("/api/v1/erasures/{id}"), &json!({"reason": "test"}))?;
+    let manifest = |owner: &str| client.get(&format!("/feeds/misp/owner={owner}/manifest.json"))?.expect_status(200);
+    lab.wait_until(SECONDS_MAX, "the stub", || Ok(manifest("UA")?.to_string().contains("Erased")))?;
+    assert_eq!(manifest("LT")?, json!({}));
+    Ok(())
+}
+
+#[test]
 fn csaf_metadata_leads_to_the_documents() -> Result<()> {
     let lab = Lab::running(&LabConfig::of(&["UA"]))?;
     let client = lab.client(0);

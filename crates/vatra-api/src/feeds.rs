@@ -291,6 +291,7 @@ pub(crate) async fn serve<S: Service>(call: Call<S>) -> Result<Response, Problem
     let mut query = call.query()?;
     let mut selection = Selection::parse(path, &query.take_all(keys), keys, is_exercise)?;
     query.finish()?;
+    let clearance = selection.limit(call.caller.clearance());
     match file {
         FeedFile::CsafMetadata => return csaf_metadata(&call, &format!("{root}/csaf{}/", selection.path)),
         // Clients fetch documents from the directory of the index, whose conditions have already selected them.
@@ -301,7 +302,7 @@ pub(crate) async fn serve<S: Service>(call: Call<S>) -> Result<Response, Problem
     }
     // MISP redistributes fetched events regardless of their markings, so cap the clearance at AMBER. By issuing an
     // AMBER token, the operator asserts that this MISP instance does not redistribute.
-    let clearance = call.caller.clearance().min(if file.is_misp() { Tlp::Amber } else { Tlp::Red });
+    let clearance = clearance.min(if file.is_misp() { Tlp::Amber } else { Tlp::Red });
     let limit = if matches!(file, FeedFile::CapFeed(_)) { ATOM_ENTRIES_MAX } else { usize::MAX };
     let archive = call.service().archive();
     let mut publisher = archive.publisher();
@@ -357,7 +358,7 @@ pub(crate) async fn serve<S: Service>(call: Call<S>) -> Result<Response, Problem
         return Ok((StatusCode::NOT_MODIFIED, headers).into_response());
     }
 
-    let (api, caller, cap_path) = (call.api.clone(), call.caller.clone(), format!("{root}/cap"));
+    let (api, caller, cap_path) = (call.api.clone(), call.caller.clone(), format!("{root}{conditions}/cap"));
     let renderer = Arc::new(Renderer { api, caller, file, publisher, cap_path, clearance, tlp, uuids, context });
     let render_all = |records: Vec<ArchiveEntry>| {
         let renderer = renderer.clone();

@@ -191,8 +191,11 @@ async fn serve_collection<S: Service>(
             let mut parameters = call.query()?;
             let (path, conditions) = (call.request.uri().path(), parameters.take_all(TAXII_KEYS));
             let selection = Selection::parse(path, &conditions, TAXII_KEYS, collection.is_exercise)?;
+            let clearance = match contents {
+                CollectionKind::Roster => call.caller.clearance(),
+                _ => selection.limit(call.caller.clearance()),
+            };
             let query = Query::parse(parameters, id, call.api.shared.hub.store_id(), &collection.alias, selection)?;
-            let clearance = call.caller.clearance();
             let (response, records) = blocking(call.service().archive(), move |archive| {
                 slot.while_held(objects::page(archive, &contents, collection.is_exercise, clearance, query, resource))
             })

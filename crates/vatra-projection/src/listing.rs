@@ -132,6 +132,11 @@ impl Listing {
                     if event_type(row.kind).is_some_and(EventType::is_retraction) {
                         listing.upsert(row.record, row.position, row.received, summary);
                         listing.hide(&row.record);
+                        // Consumers that fetched the alert before its label was raised need the stub too.
+                        let lowest = views.residue(&snapshot, row.record)?.and_then(|residue| residue.lowest_tlp);
+                        if let Some((slot, lowest)) = listing.slot(&row.record).zip(lowest) {
+                            listing.rows[slot].lowest_tlp = lowest.min(listing.rows[slot].lowest_tlp);
+                        }
                     }
                     continue;
                 }

@@ -199,6 +199,21 @@ impl Filter {
         self.conditions.iter().any(|condition| condition.key() == name)
     }
 
+    /// Returns whether the `owner` conditions accept the records of `owner`.
+    #[must_use]
+    pub fn accepts_owner(&self, owner: MemberCode) -> bool {
+        !self.conditions.iter().any(|it| matches!(it, Condition::Owner(members) if !members.contains(&owner)))
+    }
+
+    /// Returns the strictest label that the `tlp` conditions accept, or TLP:CLEAR if they accept none.
+    #[must_use]
+    pub fn strictest_label(&self) -> Tlp {
+        let is_accepted = |tlp: &Tlp| {
+            !self.conditions.iter().any(|it| matches!(it, Condition::Tlp(accepted) if accepted & bit(*tlp as u8) == 0))
+        };
+        Tlp::ALL.iter().copied().filter(is_accepted).max().unwrap_or(Tlp::Clear)
+    }
+
     /// Returns whether [`Filter::matches_view`] must be checked in addition to [`Filter::matches_summary`].
     #[must_use]
     pub fn needs_view(&self) -> bool {

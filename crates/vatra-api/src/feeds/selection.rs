@@ -5,6 +5,7 @@
 
 use percent_encoding::percent_decode_str;
 use vatra_api_types::Problem;
+use vatra_model::schema::enums::Tlp;
 use vatra_model::{MemberCode, WallMs};
 use vatra_stream::Filter;
 
@@ -76,6 +77,12 @@ impl Selection {
             filter.add("realm", "exercise").map_err(filter_problem)?;
         }
         Ok(selection)
+    }
+
+    /// Lowers `clearance` to the strictest selected label. An alert stays in a filter after its label is raised, and
+    /// must then become a stub.
+    pub(crate) fn limit(&self, clearance: Tlp) -> Tlp {
+        self.filter.as_ref().map_or(clearance, |filter| clearance.min(filter.strictest_label()))
     }
 
     /// Returns the start of the time window. It advances once an hour, so that conditional requests stay cheap.

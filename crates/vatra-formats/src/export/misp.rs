@@ -138,6 +138,14 @@ pub fn event(publication: Publication<'_>, uuid_of: impl Fn(RecordId) -> Uuid) -
     let former = former.map(|name| json!({"name": name, "deleted": true}));
     event["Tag"] = current.iter().map(|name| json!({"name": name})).chain(former).collect();
     event["Attribute"] = attributes(publication).into();
+    // The source can update an event with its own UUID, which would give the merged parts the source's distribution.
+    if event["distribution"] == 0 && uuid_of(alert.id) != super::record_uuid(alert.id) {
+        for list in ["Attribute", "EventReport"] {
+            for part in event[list].as_array_mut().into_iter().flatten() {
+                part["distribution"] = 0.into();
+            }
+        }
+    }
     fit_all(&mut event);
     json!({"Event": strip_empty(event)})
 }
@@ -311,6 +319,14 @@ mod tests {
             let event = event(fixture.publication(), record_uuid)["Event"].take();
             assert!(event["distribution"] == expected && event["EventReport"][0]["distribution"] == 5, "{event}");
         }
+    }
+
+    #[test]
+    fn sealed_parts_do_not_inherit_the_distribution_of_a_source_event() {
+        let mut fixture = Fixture::active();
+        fixture.history.is_sealed = true;
+        let event = event(fixture.publication(), |_| Uuid::from_u128(1))["Event"].take();
+        assert!(event["Attribute"][0]["distribution"] == 0 && event["EventReport"][0]["distribution"] == 0, "{event}");
     }
 
     #[test]

@@ -63,11 +63,12 @@ impl Archive for Inner {
                 && row.summary.is_exercise == of_exercises
                 && row.lowest_tlp <= clearance
                 && row.withheld_by.is_none()
+                && filter.is_none_or(|filter| filter.accepts_owner(row.summary.owner))
         }) {
             let only = [row.as_revision()];
             let mut revisions = listing.revisions(row).unwrap_or(&only);
             let mut listed_from = WallMs(0);
-            // After a restart, the earlier summaries of an erased alert are unknown, so its stub matches every filter.
+            // After a restart, the earlier summaries of an erased alert are unknown, so only its owner is checked.
             if let Some(filter) = filter.filter(|_| !row.is_hidden) {
                 let is_match = |it: &Revision| it.summary.tlp <= clearance && filter.matches_summary(&it.summary);
                 let Some(first) = revisions.iter().position(is_match) else { continue };
@@ -132,8 +133,9 @@ impl Archive for Inner {
         };
         let listing = self.shared.listing.read();
         let (records, rows) = (listing.all().count(), listing.all().filter(is_in_feed));
-        let imports = rows.filter(|row| row.summary.item.is_some()).map(|row| (row.record, row.summary.owner));
-        let imports = Vec::from_iter(imports);
+        // An exercise must neither overwrite a real event nor take its UUID.
+        let imports = rows.filter(|row| row.summary.item.is_some() && !row.summary.is_exercise);
+        let imports = Vec::from_iter(imports.map(|row| (row.record, row.summary.owner)));
         drop(listing);
         if cache.claims.len() > 2 * records {
             cache.claims = HashMap::new();

@@ -57,6 +57,8 @@ pub struct Residue {
     pub created: WallMs,
     /// A revision time that is later than all that consumers have received up to `last`.
     pub next_revision: WallMs,
+    /// The least restrictive label that the alert ever had.
+    pub lowest_tlp: Option<Tlp>,
     /// The UUID of the MISP event from which the alert was imported.
     pub source: Option<Uuid>,
     /// The exported elements. Only their kinds and labels are stored.
@@ -71,6 +73,7 @@ impl Residue {
     fn encode(&self) -> Vec<u8> {
         let mut bytes = vec![RESIDUE_FORMAT];
         bytes.extend([self.first.0, self.last.0, self.created.0, self.next_revision.0].map(u64::to_be_bytes).concat());
+        bytes.push(self.lowest_tlp.map_or(u8::MAX, |tlp| tlp as u8));
         bytes.extend(self.source.unwrap_or_default().into_bytes());
         let mut elements = Vec::from_iter(&self.elements);
         elements.sort_by_key(|(_, element)| (element.is_held, element.revision));
@@ -84,6 +87,7 @@ impl Residue {
         let (numbers, rest) = bytes.strip_prefix(&[RESIDUE_FORMAT])?.split_first_chunk::<32>()?;
         let [first, last, created, next_revision] =
             std::array::from_fn(|index| u64::from_be_bytes(numbers.as_chunks().0[index]));
+        let (lowest_tlp, rest) = rest.split_first()?;
         let (source, elements) = rest.split_first_chunk()?;
         let element = |&[uuid @ .., kind, label]: &[u8; 18]| {
             let (kind, label) = (*ElementKind::ALL.get(usize::from(kind))?, *Tlp::ALL.get(usize::from(label))?);
@@ -94,6 +98,7 @@ impl Residue {
             last: Position(last),
             created: WallMs(created),
             next_revision: WallMs(next_revision),
+            lowest_tlp: Tlp::ALL.get(usize::from(*lowest_tlp)).copied(),
             source: Some(Uuid::from_bytes(*source)).filter(|uuid| !uuid.is_nil()),
             elements: elements.as_chunks().0.iter().map(element).collect::<Option<_>>()?,
         })
@@ -283,6 +288,7 @@ impl Views {
         let times = content.rows.iter().map(|row| WallMs(row.received.0 / 1_000 * 1_000));
         let latest = times.fold(residue.next_revision, |previous, at| at.max(previous.plus(1_000)));
         (residue.last, residue.next_revision) = (last, latest.plus(NOTICES_MS));
+        residue.lowest_tlp = revisions.iter().map(|row| row.summary.tlp).chain(residue.lowest_tlp).min();
         residue.elements.extend(self.inventory(snapshot, &content, &revisions, Tlp::Red)?.elements);
         Ok(Some(match self.entry(snapshot, content.create.log, content.create.seq)?.key() {
             Some(key) => seal_document(&key, &residue.encode()),
@@ -307,6 +313,7 @@ mod tests {
             last: Position(2),
             created: WallMs(3),
             next_revision: WallMs(4),
+            lowest_tlp: Some(Tlp::Green),
             source: Some(Uuid::from_u128(5)),
             elements: (0..=RESIDUE_ELEMENTS_MAX).map(element).collect(),
         };
