@@ -312,6 +312,64 @@ fn reviewed_source_publishes_nothing_until_release() -> Result<()> {
 }
 
 #[test]
+fn restricted_item_leaves_the_inbox() -> Result<()> {
+    let (lab, server) = (lab()?, Server::start()?);
+    serve_feed(&server, &[event(1, 1_700_000_001, &["tlp:green"])]);
+    assert_eq!(counts(&add(&lab, "misp-feed", &server.url, "--review")?), json!({"submitted": 1}));
+    serve_feed(&server, &[event(1, 1_700_000_002, &["tlp:red"])]);
+    run(&lab, 0, 3)?;
+    assert_eq!(lab.client(0).get("/api/v1/inbox")?.expect_status(200)?["items"], json!([]));
+    Ok(())
+}
+
+#[test]
+fn wider_audience_gets_no_erased_or_cancelled_item() -> Result<()> {
+    let (lab, server) = (lab()?, Server::start()?);
+    serve_feed(&server, &[1, 2].map(|number| event(number, 1_700_000_001, &["tlp:green"])));
+    assert_eq!(counts(&add(&lab, "misp-feed", &server.url, "--to LT")?), json!({"new": 2}));
+    let alerts = || anyhow::Ok(lab.client(0).get("/api/v1/alerts")?.expect_status(200)?["items"].take());
+    let (items, keys) = (alerts()?, lab.dir().join("lab/members/ua"));
+    vatra(&lab, 0, &format!("erase {} --reason personal --now --member {}", text(&items[0], "id"), keys.display()))?;
+    vatra(&lab, 0, &format!("alert cancel {} --reason false", text(&items[1], "id")))?;
+    lab.wait_until(SECONDS_MAX, "the erasure", || Ok(alerts()?[1].is_null()))?;
+    for options in ["", "--review"] {
+        assert_eq!(counts(&add(&lab, "misp-feed", &server.url, options)?), json!({"skipped": 2}), "{options}");
+    }
+    Ok(())
+}
+
+#[test]
+fn document_postpones_its_source_only_once() -> Result<()> {
+    let (lab, server) = (lab()?, Server::start()?);
+    serve_feed(&server, &[1, 2].map(|number| event(number, 1_700_000_000 + number, &["tlp:green"])));
+    server.respond(&format!("/{}.json", uuid(1)), 429, "");
+    assert_eq!(counts(&add(&lab, "misp-feed", &server.url, "")?), json!({}));
+    assert_eq!(counts(&run(&lab, 0, 1)?), json!({"new": 1}));
+    Ok(())
+}
+
+#[test]
+fn taxii_poll_fails_on_unreadable_references_and_oversized_pages() -> Result<()> {
+    let (lab, server) = (lab()?, Server::start()?);
+    let (indicator, time) = (format!("indicator--{}", uuid(1)), "2026-01-01T00:00:00.000Z");
+    let report = json!({
+        "type": "report", "spec_version": "2.1", "id": format!("report--{}", uuid(2)), "name": "Campaign",
+        "created": time, "modified": time, "published": time, "object_refs": [indicator],
+    });
+    let page = "/objects/?limit=1000";
+    let references = format!("{page}&match%5Bid%5D={indicator}");
+    server.put(page, json!({"objects": [report]}));
+    server.put(&references, "<html>");
+    let added = add(&lab, "taxii", &server.url, "--unlabelled-tlp green")?;
+    assert!(counts(&added) == json!({}) && added["failing"].is_object(), "{added}");
+    server.respond(&references, 404, "");
+    assert_eq!(counts(&run(&lab, 0, 0)?), json!({"new": 1}));
+    server.put(page, json!({"objects": vec![0; 500_001]}));
+    assert!(text(&run(&lab, 0, 1)?["failing"], "reason").contains("more than 500000 objects"));
+    Ok(())
+}
+
+#[test]
 fn taxii_collection_of_medallion_is_imported() -> Result<()> {
     crate::outputs::run_script("sources.py")
 }

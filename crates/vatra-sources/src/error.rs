@@ -15,12 +15,15 @@ pub struct PollError {
     pub is_partial: bool,
     /// Whether the same request is expected to fail again.
     pub(crate) is_permanent: bool,
+    /// The HTTP status, if that is the cause.
+    pub(crate) status: Option<u16>,
 }
 
 impl PollError {
     /// Creates an error that a later attempt may not encounter.
     pub fn temporary(reason: impl Display) -> PollError {
-        PollError { reason: reason.to_string(), retry_after: None, is_partial: false, is_permanent: false }
+        let reason = reason.to_string();
+        PollError { reason, retry_after: None, is_partial: false, is_permanent: false, status: None }
     }
 
     pub(crate) fn permanent(reason: impl Display) -> PollError {

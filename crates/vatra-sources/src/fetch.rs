@@ -113,7 +113,12 @@ impl Fetcher {
             let location = response.headers().get(header::LOCATION).and_then(|location| location.to_str().ok());
             match location.filter(|_| matches!(response.status().as_u16(), 301..=303 | 307 | 308)) {
                 Some(location) => url = join(&url, location)?,
-                None => return read(url, response, options.validator.is_some()).await,
+                None => {
+                    // A server that the source merely links to must not postpone its polls.
+                    let is_own = url.origin() == self.url.origin();
+                    let limit = |it: PollError| PollError { retry_after: it.retry_after.filter(|_| is_own), ..it };
+                    return read(url, response, options.validator.is_some()).await.map_err(limit);
+                }
             }
         }
         Err(PollError::permanent(format!("more than {REDIRECTS_MAX} redirects")))
@@ -178,6 +183,7 @@ async fn read(url: Url, mut response: reqwest::Response, is_conditional: bool) -
         return Err(PollError {
             retry_after: seconds.map(Duration::from_secs),
             is_permanent: status.is_client_error() && !matches!(status.as_u16(), 401 | 407 | 408 | 429),
+            status: Some(status.as_u16()),
             ..PollError::temporary(format!("HTTP {status}"))
         });
     }

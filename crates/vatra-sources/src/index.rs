@@ -7,6 +7,7 @@ use std::sync::Arc;
 use jiff::fmt::rfc2822::DateTimeParser;
 use serde::Deserialize;
 use serde_json::Value;
+use serde_json::value::RawValue;
 use url::Url;
 use vatra_api_types::{SourceConfig, SourceKind};
 use vatra_formats::import::cap::feed_links;
@@ -19,6 +20,10 @@ use crate::fetch::{Response, join};
 
 /// Maximum number of entries in all indexes of a source.
 pub(crate) const ENTRIES_MAX: usize = 500_000;
+/// Maximum total length of their links, in bytes.
+pub(crate) const LINK_BYTES_MAX: usize = 128 << 20;
+/// Maximum size of a `provider-metadata.json`, in bytes. Its parsed form can be a hundred times as large.
+const METADATA_BYTES_MAX: usize = 1 << 20;
 /// Maximum number of indexes of a CSAF provider.
 const INDEXES_MAX: usize = 16;
 
@@ -41,10 +46,8 @@ impl Entry {
 #[derive(Deserialize)]
 struct MispEvent {
     uuid: Option<String>,
-    #[serde(default)]
-    timestamp: Value,
-    #[serde(default)]
-    publish_timestamp: Value,
+    timestamp: Option<Box<RawValue>>,
+    publish_timestamp: Option<Box<RawValue>>,
 }
 
 #[derive(Deserialize)]
@@ -81,9 +84,13 @@ struct RolieContent {
     src: String,
 }
 
+fn json_of(value: Option<&RawValue>) -> &str {
+    value.map_or("null", RawValue::get)
+}
+
 /// Parses a Unix time, which MISP writes as a number or as a string.
-fn unix_time(value: &Value) -> Option<WallMs> {
-    let seconds = value.as_u64().or_else(|| value.as_str()?.parse().ok())?;
+fn unix_time(json: &str) -> Option<WallMs> {
+    let seconds: u64 = json.trim_matches('"').parse().ok()?;
     Some(WallMs(seconds.saturating_mul(1000)))
 }
 
@@ -104,9 +111,10 @@ pub(crate) fn entries(config: &SourceConfig, index: &Response) -> Result<Vec<Ent
     match config.kind {
         SourceKind::Misp => {
             let listed = |MispResult { event }| {
-                let time = if config.include_unpublished { &event.timestamp } else { &event.publish_timestamp };
-                let version = format!("{} {}", event.timestamp, event.publish_timestamp);
-                entry(event.uuid.unwrap_or_default(), unix_time(time), &version)
+                let edited = json_of(event.timestamp.as_deref());
+                let published = json_of(event.publish_timestamp.as_deref());
+                let time = unix_time(if config.include_unpublished { edited } else { published });
+                entry(event.uuid.unwrap_or_default(), time, &format!("{edited} {published}"))
             };
             Ok(serde_json::from_slice::<MispSearch>(bytes)?.response.into_iter().map(listed).collect())
         }
@@ -114,9 +122,8 @@ pub(crate) fn entries(config: &SourceConfig, index: &Response) -> Result<Vec<Ent
         SourceKind::MispFeed if bytes.trim_ascii() == b"[]" => Ok(Vec::new()),
         SourceKind::MispFeed => {
             let manifest: BTreeMap<String, MispEvent> = serde_json::from_slice(bytes)?;
-            let listed =
-                manifest.iter().map(|(uuid, it)| entry(format!("./{uuid}.json"), unix_time(&it.timestamp), ""));
-            Ok(listed.collect())
+            let time = |event: &MispEvent| unix_time(json_of(event.timestamp.as_deref()));
+            Ok(manifest.iter().map(|(uuid, event)| entry(format!("./{uuid}.json"), time(event), "")).collect())
         }
         SourceKind::Csaf if bytes.trim_ascii_start().starts_with(b"{") => {
             let listed = serde_json::from_slice::<Rolie>(bytes)?.feed.entry.into_iter();
@@ -147,6 +154,9 @@ pub(crate) fn csaf_indexes(config: &SourceConfig, metadata: &Response) -> Result
     #[derive(Deserialize)]
     struct Metadata {
         distributions: Vec<Value>,
+    }
+    if metadata.body.len() > METADATA_BYTES_MAX {
+        return Err(PollError::permanent(format!("exceeds {} MiB", METADATA_BYTES_MAX >> 20)));
     }
     let Metadata { distributions } = serde_json::from_slice(&metadata.body)?;
     let has_credentials = config.secret.is_some() || config.certificate.is_some();

@@ -17,7 +17,7 @@ use crate::cursor::{Cursor, Key, UNDATED, Validator, fingerprint};
 use crate::document::{Document, parse_blocking};
 use crate::error::PollError;
 use crate::fetch::{Fetcher, Options, Response, join};
-use crate::index::{self, ENTRIES_MAX, Entry};
+use crate::index::{self, ENTRIES_MAX, Entry, LINK_BYTES_MAX};
 use crate::taxii;
 
 /// Maximum polling interval: one week.
@@ -244,6 +244,9 @@ impl Source {
         if entries.len() > ENTRIES_MAX {
             return Err(PollError::permanent(format!("lists more than {ENTRIES_MAX} documents")));
         }
+        if entries.iter().map(|entry| entry.link.len()).sum::<usize>() > LINK_BYTES_MAX {
+            return Err(PollError::permanent(format!("its links exceed {} MiB", LINK_BYTES_MAX >> 20)));
+        }
         Ok(())
     }
 
@@ -293,17 +296,21 @@ impl Source {
                         consecutive_errors = 0;
                         continue;
                     }
-                    Err(error) if error.retry_after.is_some() => return Err(error.about(entry.name())),
                     Err(error) => error,
                 };
+                let is_first_attempt = cursor.is_new(entry.key);
                 let attempts = cursor.defer(entry.key, error.is_permanent);
+                // Each document can postpone the source only once, or it would block all later ones.
+                if is_first_attempt && error.retry_after.is_some() {
+                    return Err(error.about(entry.name()));
+                }
                 if attempts >= Some(ATTEMPTS_MAX) {
                     consumer.skip(entry.name(), &error.reason);
                     cursor.complete(entry.key);
                     continue;
                 }
                 consecutive_errors += usize::from(!error.is_permanent);
-                failure = Some(PollError { is_partial: true, ..error.about(entry.name()) });
+                failure = Some(PollError { is_partial: true, retry_after: None, ..error.about(entry.name()) });
                 if attempts.is_none() || consecutive_errors == CONSECUTIVE_ERRORS_MAX {
                     break;
                 }

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use serde::Deserialize;
-use serde_json::Value;
+use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
 use url::Url;
 use vatra_formats::{Format, ImportDefaults};
@@ -22,6 +22,8 @@ use crate::poll::Consumer;
 const MEDIA_TYPE: &str = "application/taxii+json;version=2.1";
 /// Number of objects requested per page.
 const PAGE_OBJECTS: &str = "1000";
+/// Maximum number of objects in a page. Some servers ignore the requested number.
+const PAGE_OBJECTS_MAX: usize = 500_000;
 /// Maximum number of pages in one poll.
 const PAGES_MAX: usize = 10_000;
 /// Size in bytes at which the pages so far are imported.
@@ -33,18 +35,18 @@ const IDS_PER_REQUEST: usize = 40;
 /// Number of times that references are followed: from a report to its objects, and from those to their markings.
 const REFERENCE_DEPTH: usize = 2;
 
-#[derive(Default, Deserialize)]
-struct Envelope {
+#[derive(Deserialize)]
+struct Envelope<T> {
     more: Option<bool>,
     next: Option<String>,
-    objects: Option<Vec<Box<RawValue>>>,
+    objects: Option<Vec<T>>,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Links {
     id: String,
-    created_by_ref: Value,
+    created_by_ref: Option<Box<RawValue>>,
     object_refs: Vec<String>,
     object_marking_refs: Vec<String>,
 }
@@ -76,7 +78,7 @@ impl Batch {
         self.known.insert(links.id);
         let is_id =
             |id: &String| id.len() <= 100 && id.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
-        let author = links.created_by_ref.as_str().map(str::to_owned);
+        let author = links.created_by_ref.and_then(|json| serde_json::from_str::<String>(json.get()).ok());
         self.referenced
             .extend(links.object_refs.into_iter().chain(links.object_marking_refs).chain(author).filter(is_id));
     }
@@ -93,7 +95,7 @@ impl Batch {
                 while !wanted.is_empty() && self.json.len() < RESPONSE_BYTES_MAX {
                     let page = match read_page(fetcher, &url, ("match[id]", Some(&filter)), next.as_deref()).await {
                         // Support for this filter is optional, and some servers respond with 404 if nothing matches.
-                        Err(error) if error.is_permanent => break,
+                        Err(error) if matches!(error.status, Some(400 | 404 | 414 | 422)) => break,
                         page => page?,
                     };
                     let before = wanted.len();
@@ -131,8 +133,13 @@ async fn read_page(
     }
     let response = fetcher.fetch(url, Options { accept: Some(MEDIA_TYPE), ..Options::default() }).await?;
     parse_blocking(move || {
-        let Envelope { more, next, objects } =
-            if response.body.is_empty() { Envelope::default() } else { serde_json::from_slice(&response.body)? };
+        let json: &[u8] = if response.body.is_empty() { b"{}" } else { &response.body };
+        // Counting the objects allocates nothing.
+        let counted = serde_json::from_slice::<Envelope<IgnoredAny>>(json)?.objects;
+        if counted.is_some_and(|objects| objects.len() > PAGE_OBJECTS_MAX) {
+            return Err(PollError::permanent(format!("a page has more than {PAGE_OBJECTS_MAX} objects")));
+        }
+        let Envelope { more, next, objects } = serde_json::from_slice::<Envelope<Box<RawValue>>>(json)?;
         let with_links = |object: Box<RawValue>| {
             let links = serde_json::from_str(object.get()).unwrap_or_default();
             (object, links)

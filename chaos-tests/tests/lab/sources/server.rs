@@ -75,6 +75,7 @@ fn serve(state: &Mutex<State>, mut stream: &TcpStream) -> Option<()> {
     let (status, extra, content) = match status {
         200 if header("if-none-match") == Some(&etag) => (304, format!("ETag: {etag}"), ""),
         302 => (302, format!("Location: {content}"), ""),
+        429 => (429, "Retry-After: 3600".to_owned(), ""),
         _ => (status, format!("ETag: {etag}"), content.as_str()),
     };
     let authorization = header("authorization").map(str::to_owned);

@@ -46,6 +46,20 @@ impl<S: Service> Api<S> {
         self.submit_items(submitter, external_ids.into_iter().map(|id| (id, None)).collect()).await
     }
 
+    /// Removes the waiting submissions of the source `submitter` that have these external ids.
+    ///
+    /// # Errors
+    /// Fails if the inbox cannot be written.
+    pub async fn discard_drafts(&self, submitter: &str, external_ids: Vec<String>) -> Result<(), Problem> {
+        let (source, items) = (submitter.to_owned(), Items::from_iter(external_ids.into_iter().map(|id| (id, None))));
+        let permit = self.shared.decisions.clone().acquire_owned().await;
+        blocking(self.shared.inbox.clone(), move |storage| {
+            let _permit = permit;
+            inbox::submit_from_source(storage, &source, items, &BTreeSet::new())
+        })
+        .await
+    }
+
     async fn submit_items(&self, source: &str, items: Items) -> Result<(), Problem> {
         let (service, permit) = (&self.shared.service, self.shared.decisions.clone().acquire_owned().await);
         let withdrawn = BTreeSet::from_iter(items.iter().filter(|(_, draft)| draft.is_none()).map(|(id, _)| &**id));

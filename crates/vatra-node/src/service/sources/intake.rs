@@ -10,11 +10,11 @@ use vatra_api_types::limits::PAGE_ITEMS_MAX;
 use vatra_api_types::{IfMatch, Problem, ServiceError, ServiceErrorKind, SourceConfig, SourceKind};
 use vatra_formats::import::cap::{candidate_filter, is_alert_of};
 use vatra_formats::{ImportProblem, Imported, ImportedItem, ProblemCause, reconciliation};
-use vatra_model::change::record_id;
+use vatra_model::change::{Create, record_id};
 use vatra_model::draft::AlertDraft;
 use vatra_model::schema::enums::{AlertKind, Sector, Severity, Tlp};
 use vatra_model::view::AlertView;
-use vatra_model::{RecordKind, WallMs};
+use vatra_model::{Audience, MemberCode, RecordKind, WallMs};
 use vatra_site::{CURSOR_BYTES_MAX, StreamPosition};
 use vatra_sources::{Consumer, Cursor, Document, PollError};
 use vatra_stream::Filter;
@@ -71,6 +71,9 @@ impl Consumer for Intake<'_> {
         if self.config.review && self.config.kind == SourceKind::Kev {
             self.remove_reviewed(&mut drafts, new_since).await?;
         }
+        let (ended, count) = (self.ended_items(&drafts).await?, drafts.len());
+        drafts.retain(|draft| !ended.contains(id_of(draft)));
+        self.report.counts.skipped += (count - drafts.len()) as u64;
         let mut drafts = drafts.into_iter().peekable();
         while drafts.peek().is_some() {
             let group = Vec::from_iter(drafts.by_ref().take(GROUP_DRAFTS));
@@ -78,6 +81,10 @@ impl Consumer for Intake<'_> {
         }
         // A withdrawal may refer to an alert of the same document, so it comes last.
         self.withdraw(withdrawn).await?;
+        // A waiting draft of a restricted item still has the earlier label.
+        if self.config.review && !restricted.is_empty() {
+            self.api.discard_drafts(self.name(), restricted.clone()).await.map_err(inbox_error)?;
+        }
         for alert in self.active_alerts_of(restricted).await? {
             let (id, reason) = (alert.external_id.as_deref().unwrap_or_default(), reconciliation::still_active(&alert));
             self.report.add_problem(id, &format!("has been restricted by its source, but {reason}"), wall());
@@ -105,6 +112,16 @@ fn inbox_error(problem: Problem) -> PollError {
 
 fn id_of(draft: &AlertDraft) -> &str {
     draft.external_id.as_deref().unwrap_or_default()
+}
+
+/// Returns a create from which the ID of an item's alert follows, once its audience is set.
+fn create_of(member: MemberCode, external_id: &str) -> Option<Create> {
+    // Only the owner, the writers, the external ID and the audience determine the ID of a record.
+    let draft = AlertDraft {
+        external_id: Some(external_id.to_owned()),
+        ..AlertDraft::new(AlertKind::Threat, "-".to_owned(), Severity::Unknown, vec![Sector::Energy], Tlp::Clear)
+    };
+    draft.into_creates(member, [0; 16]).ok().map(|creates| creates.alert)
 }
 
 impl Intake<'_> {
@@ -193,6 +210,45 @@ impl Intake<'_> {
         Ok(())
     }
 
+    /// Returns the external IDs of the `drafts` that would bring back an item that has ended or was erased.
+    ///
+    /// A tombstone applies to one audience, and replacing a source reads it again. Without this check, a wider `--to`
+    /// would disclose erased items to new readers.
+    async fn ended_items(&self, drafts: &[AlertDraft]) -> Result<BTreeSet<String>, PollError> {
+        let mut names = self.config.audience.clone();
+        let audience = self.service.resolve_audience(&self.caller, &mut names).map_err(PollError::temporary)?;
+        let ids = Vec::from_iter(drafts.iter().map(|draft| id_of(draft).to_owned()));
+        let read = self.service.read(move |inner| {
+            let (views, member) = (&inner.shared.views, inner.member);
+            let is_widened = |old: &Audience| {
+                let adds_reader = |new: &Audience| new.members().iter().any(|code| !old.contains(*code));
+                old.exercise().is_none() && audience.as_ref().is_none_or(adds_reader)
+            };
+            let mut candidates = vec![audience.clone()];
+            candidates.extend(views.origins.keys.own_audiences().into_iter().filter(is_widened).map(Some));
+            let (snapshot, mut ended) = (views.reader.snapshot()?, BTreeSet::new());
+            for id in &ids {
+                let Some(mut create) = create_of(member, id) else { continue };
+                for candidate in &candidates {
+                    create.audience.clone_from(candidate);
+                    let record = record_id(member, &create);
+                    let status = inner.shared.listing.read().get(record).map(|row| row.summary.status);
+                    let has_ended = match status {
+                        // The draft is an update, so it creates nothing.
+                        Some(_) if *candidate == audience => break,
+                        Some(status) => status.is_terminal(),
+                        None => !views.tombstones(&snapshot, record, member)?.is_empty(),
+                    };
+                    if has_ended {
+                        ended.insert(id.clone());
+                    }
+                }
+            }
+            Ok(ended)
+        });
+        read.await.map_err(PollError::temporary)
+    }
+
     fn name(&self) -> &str {
         source_name(self.key).unwrap_or(self.key)
     }
@@ -236,12 +292,7 @@ impl Intake<'_> {
     /// Returns whether this member has an alert for the item, for any audience. Reads no record.
     fn was_imported(&self, external_id: &str) -> bool {
         let (member, shared) = (self.service.inner.member, &self.service.inner.shared);
-        // Only the owner, the writers, the external ID and the audience determine the ID of a record.
-        let draft = AlertDraft {
-            external_id: Some(external_id.to_owned()),
-            ..AlertDraft::new(AlertKind::Threat, "-".to_owned(), Severity::Unknown, vec![Sector::Energy], Tlp::Clear)
-        };
-        let Ok(mut create) = draft.into_creates(member, [0; 16]).map(|creates| creates.alert) else { return false };
+        let Some(mut create) = create_of(member, external_id) else { return false };
         shared.views.origins.keys.own_audiences().into_iter().map(Some).chain([None]).any(|audience| {
             create.audience = audience;
             shared.listing.read().get(record_id(member, &create)).is_some()
