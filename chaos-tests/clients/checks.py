@@ -22,6 +22,10 @@ BEYOND_SCHEMAS = (
     "seq or from is required",
     "log is required",
     "does not match the id in the path",
+    "is not a member of this federation",  # the addressee of a comment
+    "is not a complete vCard",
+    "bytes that arrived have the hash",
+    "text is empty", "body is empty",  # white space only, or a file without content
     "has been modified",  # If-Match
     "has changed since this event",
     "the maximum per change is",  # combined size of all fields

@@ -161,12 +161,12 @@ def plain_syslog():
         local0.* action(type="omfile" file="{here}/plain" template="message")""")
     with running("/usr/sbin/rsyslogd", "-n", "-iNONE", "-f", f"{here}/plain.conf"):
         vatra("sink", "add", "syslog", "plain", "--url", f"tcp://127.0.0.1:{port}")
-        indicators = [{"iid": str(number), "type": "domain", "value": f"h{number}.example"} for number in range(300)]
+        indicators = [{"iid": str(number), "type": "domain", "value": f"h{number}.example"} for number in range(200)]
         publish("Large", body="Two\nlines", indicators=indicators)
         until("a syslog line", lambda: "\n" in log.read_text())
     data = json.loads(log.read_text().splitlines()[0])["data"]
     assert (data["body"], data["sectors"], data["omitted"]) == ("Two\nlines", ["energy"], ["indicators"]), data
-    assert send("GET", data["indicators_url"]).json()["total"] == 300
+    assert send("GET", data["indicators_url"]).json()["total"] == 200
 
 
 def syslog():

@@ -27,7 +27,7 @@ fn sample(name: &str) -> Result<String> {
 }
 
 fn status(lab: &Lab, node: usize) -> Result<Value> {
-    Ok(lab.client(node).get("/api/v1/sources")?.expect_status(200)?["items"][0].take())
+    Ok(lab.client(node).get("/api/v1/sources")?.expect_status(200)?["items"][0].clone())
 }
 
 /// Adds the source `feed`, which polls only on request, and returns its status after the first poll. `SECRET` in

@@ -128,6 +128,8 @@ routes! {
     } -> Receipt => incidents::upload, class: Upload, describe: |spec| {
         let description = "The file, up to 16 MiB. The `Content-Type` is recorded as its media type.";
         spec.body(true, description, "application/octet-stream", json!({"type": "string", "format": "binary"}));
+        let line = spec.schemas.request::<vatra_model::schema::string_schemas::Line>();
+        spec.parameters.iter_mut().filter(|it| it["name"] == "name").for_each(|it| it["schema"] = line.clone());
     };
 
     /// Download an attachment, after verifying its hash

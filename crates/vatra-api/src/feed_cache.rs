@@ -1,5 +1,7 @@
 //! Cache of feed validators, blocklists and MISP index entries, which makes polling a feed cheap.
 
+mod misp_index;
+
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -8,7 +10,7 @@ use parking_lot::Mutex;
 use vatra_model::schema::enums::Tlp;
 use vatra_model::{RecordId, WallMs};
 
-use crate::feeds::MispIndex;
+pub(crate) use self::misp_index::{IndexEntry, MispIndex};
 
 /// Maximum number of cached files.
 const FILES_MAX: usize = 64;

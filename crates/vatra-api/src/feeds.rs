@@ -1,8 +1,6 @@
 //! Pollable feeds in MISP, CAP, CSAF, vCard and iCalendar formats, and blocklists.
 
 mod blocklists;
-mod misp_index;
-pub(crate) mod selection;
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
@@ -21,13 +19,11 @@ use vatra_model::schema::enums::{AlertKind, ContactStatus, Tlp};
 use vatra_model::view::ContactView;
 use vatra_model::{MemberCode, RecordId, RecordKind, WallMs};
 
-use self::misp_index::IndexEntry;
-pub(crate) use self::misp_index::MispIndex;
-use self::selection::{FEED_KEYS, MISP_KEYS, Selection};
 use crate::context::{Api, Call};
-use crate::feed_cache::CachedFile;
+use crate::feed_cache::{CachedFile, IndexEntry};
 use crate::middleware::audit::audit_reads;
 use crate::middleware::connections::Connection;
+use crate::selection::{FEED_KEYS, MISP_KEYS, Selection};
 use crate::service::{
     Archive, ArchiveEntry, ArchiveQuery, Caller, Dating, EventUuids, ExportedRecord, Service, blocking,
 };

@@ -67,6 +67,7 @@ mod service;
 
 mod inbox;
 mod middleware;
+mod selection;
 
 mod context;
 

@@ -15,9 +15,9 @@ use vatra_model::exercise::TITLE_PREFIX;
 use self::objects::{CollectionKind, Resource};
 use self::query::Query;
 use crate::context::Call;
-use crate::feeds::selection::{Selection, TAXII_KEYS};
 use crate::middleware::audit::audit_reads;
 use crate::response::problem_response;
+use crate::selection::{Selection, TAXII_KEYS};
 use crate::service::{Service, blocking};
 
 const TAXII: &str = "application/taxii+json;version=2.1";

@@ -114,7 +114,7 @@ pub enum DiffSpan {
 #[serde(deny_unknown_fields)]
 pub struct ClearBody {
     /// The `key` of each item. An item that has changed since it was read stays in the list.
-    #[schemars(length(min = 1, max = ELEMENTS_MAX))]
+    #[schemars(length(min = 1, max = ELEMENTS_MAX), inner(length(max = 96), regex(pattern = "^[!-<>-~]+=[!-~]*$")))]
     pub keys: Vec<String>,
 }
 

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use vatra_model::schema::NOTE_BYTES_MAX;
 use vatra_model::schema::enums::{AlertStatus, Severity, Tlp};
+use vatra_model::schema::string_schemas::{Line, Note};
 use vatra_model::{MemberCode, RecordId, WallMs};
 
 /// A new comment.
@@ -13,13 +13,14 @@ use vatra_model::{MemberCode, RecordId, WallMs};
 #[serde(deny_unknown_fields)]
 pub struct CommentBody {
     /// The comment, in Markdown. All readers of the alert can read it.
-    #[schemars(extend("x-max-bytes" = NOTE_BYTES_MAX))]
+    #[schemars(with = "Note")]
     pub text: String,
     /// Member that is asked to respond. The comment appears in its attention list.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub to: Option<MemberCode>,
     /// Person or desk that writes the comment. Defaults to the name of the token.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<Line>")]
     pub by: Option<String>,
 }
 

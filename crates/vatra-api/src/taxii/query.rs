@@ -10,7 +10,7 @@ use vatra_model::WallMs;
 use vatra_model::view::WallUs;
 use vatra_stream::{Filter, StoreId};
 
-use crate::feeds::selection::Selection;
+use crate::selection::Selection;
 use crate::service::Archive;
 
 /// Sort position of an object: the date at which it is listed, and its index among its record's objects.

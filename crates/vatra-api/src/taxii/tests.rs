@@ -13,7 +13,7 @@ use vatra_stream::StoreId;
 
 use super::objects::{CollectionKind, Resource, page};
 use super::query::Query;
-use crate::feeds::selection::Selection;
+use crate::selection::Selection;
 use crate::service::{Archive, ArchiveEntry, ArchiveQuery, EventUuids, ExportedRecord};
 
 const STORE: StoreId = StoreId([1; 16]);

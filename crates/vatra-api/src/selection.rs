@@ -14,9 +14,9 @@ use crate::response::filter_problem;
 /// The conditions of the MISP feed. The other feeds lack the last, and TAXII the last two.
 ///
 /// There is none for the status, because a consumer must learn that an alert has ended.
-pub(super) const MISP_KEYS: &[&str] =
+pub(crate) const MISP_KEYS: &[&str] =
     &["severity", "min_severity", "sector", "owner", "kind", "class", "tlp", "days", "skip_imports_of"];
-pub(super) const FEED_KEYS: &[&str] = MISP_KEYS.split_at(8).0;
+pub(crate) const FEED_KEYS: &[&str] = MISP_KEYS.split_at(8).0;
 pub(crate) const TAXII_KEYS: &[&str] = MISP_KEYS.split_at(7).0;
 
 const HOUR_MS: u64 = 3_600_000;
@@ -27,7 +27,7 @@ pub(crate) struct Selection {
     pub(crate) filter: Option<Filter>,
     days: Option<u16>,
     /// Omit the MISP events that this member has imported.
-    pub(super) skip_imports_of: Option<MemberCode>,
+    pub(crate) skip_imports_of: Option<MemberCode>,
     /// The conditions as path segments, each with a leading slash.
     pub(crate) path: String,
 }
@@ -86,7 +86,7 @@ impl Selection {
     }
 
     /// Returns the start of the time window. It advances once an hour, so that conditional requests stay cheap.
-    pub(super) fn window_start(&self, now: WallMs) -> WallMs {
+    pub(crate) fn window_start(&self, now: WallMs) -> WallMs {
         WallMs(self.days.map_or(0, |days| (now.0 / HOUR_MS).saturating_sub(u64::from(days) * 24) * HOUR_MS))
     }
 }

@@ -19,20 +19,20 @@ const SLOT_BYTES: usize = 64;
 const UNUSED_HOURS_MAX: u64 = 48;
 
 /// The inputs of an entry: the date of the alert's revision, and a hash of the member names and quarantine rules.
-pub(super) type Version = (WallMs, u64);
+pub(crate) type Version = (WallMs, u64);
 
 /// What the manifest and the hash list contain for one alert.
 #[derive(Debug)]
-pub(super) struct IndexEntry {
+pub(crate) struct IndexEntry {
     version: Version,
-    pub(super) label: Tlp,
+    pub(crate) label: Tlp,
     derived_uuid: Uuid,
     manifest: Box<str>,
     hashes: Box<[[u8; 16]]>,
 }
 
 impl IndexEntry {
-    pub(super) fn new(publication: Publication<'_>, version: Version, label: Tlp) -> IndexEntry {
+    pub(crate) fn new(publication: Publication<'_>, version: Version, label: Tlp) -> IndexEntry {
         IndexEntry {
             version,
             label,
@@ -43,14 +43,14 @@ impl IndexEntry {
     }
 
     /// Appends the event's member of the manifest object, after a comma. `kept` is its source UUID, if it keeps one.
-    pub(super) fn write_manifest(&self, kept: Option<Uuid>, text: &mut String) {
+    pub(crate) fn write_manifest(&self, kept: Option<Uuid>, text: &mut String) {
         let mut buffer = Uuid::encode_buffer();
         let uuid: &str = kept.unwrap_or(self.derived_uuid).hyphenated().encode_lower(&mut buffer);
         text.extend([",\"", uuid, "\":", &self.manifest]);
     }
 
     /// Appends the event's lines of `hashes.csv`.
-    pub(super) fn write_hashes(&self, kept: Option<Uuid>, text: &mut String) {
+    pub(crate) fn write_hashes(&self, kept: Option<Uuid>, text: &mut String) {
         let (mut buffer, mut digits) = (Uuid::encode_buffer(), Uuid::encode_buffer());
         let uuid: &str = kept.unwrap_or(self.derived_uuid).hyphenated().encode_lower(&mut buffer);
         for hash in &self.hashes {
@@ -79,7 +79,7 @@ struct Entries {
 
 impl MispIndex {
     /// Removes the entries that have not been used recently. Does nothing if called again within the same hour.
-    pub(super) fn expire(&self, now: WallMs) {
+    pub(crate) fn expire(&self, now: WallMs) {
         let (mut entries, hour) = (self.0.lock(), now.0 / 3_600_000);
         if std::mem::replace(&mut entries.hour, hour) != hour {
             entries.by_record.retain(|_, (_, used)| used.abs_diff(hour) <= UNUSED_HOURS_MAX);
@@ -87,7 +87,7 @@ impl MispIndex {
         }
     }
 
-    pub(super) fn get(&self, record: RecordId, version: Version, clearance: Tlp) -> Option<Arc<IndexEntry>> {
+    pub(crate) fn get(&self, record: RecordId, version: Version, clearance: Tlp) -> Option<Arc<IndexEntry>> {
         let Entries { by_record, hour, .. } = &mut *self.0.lock();
         let (entry, used) = by_record.get_mut(&record)?;
         *used = *hour;
@@ -95,7 +95,7 @@ impl MispIndex {
     }
 
     /// Replaces the entry of `record`, or only removes it if the new one does not fit.
-    pub(super) fn insert(&self, record: RecordId, entry: Arc<IndexEntry>) {
+    pub(crate) fn insert(&self, record: RecordId, entry: Arc<IndexEntry>) {
         let Entries { by_record, bytes, hour } = &mut *self.0.lock();
         *bytes -= by_record.remove(&record).map_or(0, |(old, _)| old.bytes());
         if *bytes + entry.bytes() <= BYTES_MAX {
