@@ -128,7 +128,7 @@ impl Replica {
         Ok(())
     }
 
-    /// Requests the frontiers of the next idle peers whose advertised hash differs from ours.
+    /// Requests the frontiers of the next idle peers whose advertised hash differs from ours, or that have sent none.
     ///
     /// In an idle mesh of honest nodes all frontiers are equal, and nothing is sent.
     pub(crate) fn poll_frontiers(&mut self, now: Now, effects: &mut Vec<Effect>) {
@@ -140,7 +140,9 @@ impl Replica {
         let eligible = self.peers.greeted().filter(|(key, peer)| {
             let is_throttled = peer.path.cost() == Cost::Metered
                 && peer.outgoing.frontier_polled.is_some_and(|polled_at| now.mono.since(polled_at) < POLL_METERED_MS);
-            peer.requests.iter().len() == 0 && !is_throttled && differs(key)
+            // If a frontier changes during the handshake, one side may find the hashes equal and send nothing.
+            let is_unknown = self.peers.cache.get(key).is_none_or(|known| known.received.is_none());
+            peer.requests.iter().len() == 0 && !is_throttled && (differs(key) || is_unknown)
         });
         let mut candidates: Vec<NodeKey> = eligible.map(|(key, _)| *key).collect();
         let begin = candidates.iter().position(|key| Some(*key) > self.peers.last_polled).unwrap_or(0);

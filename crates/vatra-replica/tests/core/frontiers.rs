@@ -145,6 +145,21 @@ fn peer_with_equal_frontier_is_not_polled() {
 }
 
 #[test]
+fn peer_is_polled_if_our_frontier_changed_during_the_handshake() {
+    let mut node = Node::new(0);
+    let announced = node.replica.frontier();
+    node.act([Input::LinkUp { peer: key(1), cost: vatra_replica::Cost::Wan }]);
+    node.publish(Class::Routine, 1);
+    // The peer's frontier equals the one in our hello, so it sends nothing more.
+    node.greet_linked(1, &announced);
+    assert!(!node.replica.is_caught_up());
+    assert_eq!(resumes(&node.run_for(10_000)).len(), 1);
+    node.act([message(1, Message::Frontier(FrontierDigest { complete: true, heads: Vec::new() }))]);
+    assert!(node.replica.is_caught_up());
+    assert_eq!(resumes(&node.run_for(30_000)), []);
+}
+
+#[test]
 fn beacons_are_resent_only_to_restarted_peer() {
     let mut node = Node::new(0);
     node.greet(1, &Frontier::default());
