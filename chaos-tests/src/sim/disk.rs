@@ -175,7 +175,10 @@ impl Disk {
             self.make_durable(batch);
         }
         match &self.platter {
-            None => self.rows.sync(),
+            None => {
+                self.rows.sync();
+                self.adopt_rewritten_rows();
+            }
             Some(_) => self.claimed.extend(batch.clone().map(|batch| (batch, self.rows.unsynced_count()))),
         }
         batch

@@ -9,10 +9,11 @@ use std::sync::Arc;
 
 use vatra_model::erasure::{ChangeRef, ErasureLedger, Pruned};
 use vatra_model::pack::Packer;
-use vatra_model::{ChangeId, CheckedEntry, Entry, EntryHash, LogId, MemberCode, Public};
+use vatra_model::{ChangeId, CheckedEntry, Entry, EntryHash, LogId, MemberCode, Public, Seq};
 use vatra_node::core::NodeCore;
 use vatra_projection::entry_codec::unpack_entry;
 use vatra_projection::strays::stray_bytes;
+use vatra_store::{MemoryDisk, Store};
 
 use crate::sim::disk::{Disk, Image};
 use crate::sim::world::Setup;
@@ -140,6 +141,33 @@ impl Disk {
         let image = &self.durable;
         self.corrupt.retain(|(log, seq)| !image.is_pruned(log, *seq) || image.is_stray(log, seq + 1));
         true
+    }
+
+    /// Stops treating a row as corrupt once a deletion has overwritten it with the correct entry.
+    ///
+    /// A deletion rewrites the row from the node's entry cache, which can hold a copy from before the corruption.
+    pub(super) fn adopt_rewritten_rows(&mut self) {
+        let image = &self.durable;
+        let is_rewritable = |(log, seq): &(LogId, u64)| {
+            !image.is_pruned(log, *seq) && image.removals.ledger.iter().any(|(_, it)| it.touches(*log, Seq(*seq)))
+        };
+        let slots: Vec<_> = self.unreadable.iter().copied().filter(is_rewritable).collect();
+        if slots.is_empty() {
+            return;
+        }
+        // Reading the node's own store would report the corruption to the node.
+        let copy = MemoryDisk::new();
+        copy.restore(&self.rows.image());
+        let store = Store::open_memory(&copy).expect("an in-memory disk can be opened");
+        let snapshot = store.reader().snapshot().expect("an in-memory disk is readable");
+        for (log, seq) in slots {
+            let Ok(Some(bytes)) = snapshot.entry(log, Seq(seq)) else { continue };
+            let stored = unpack_entry(&mut Packer::new(), &bytes);
+            if stored.is_ok_and(|entry| image.hash(log, seq) == Some(entry.header.hash())) {
+                self.unreadable.remove(&(log, seq));
+                self.corrupt.remove(&(log, seq));
+            }
+        }
     }
 
     /// Replaces `entry` in the model with the part of it that the store still has, after its statement became void.
