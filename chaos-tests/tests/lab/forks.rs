@@ -3,6 +3,7 @@
 //! Every write acknowledged on either branch is kept, all nodes converge, and the fork is reported.
 
 use std::fs;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
@@ -20,8 +21,9 @@ fn copy_dir(from: &Path, to: &Path) -> anyhow::Result<()> {
         let target = to.join(item.file_name());
         if item.file_type()?.is_dir() {
             copy_dir(&item.path(), &target)?;
-        } else {
-            fs::copy(item.path(), &target).with_context(|| target.display().to_string())?;
+        } else if let Err(error) = fs::copy(item.path(), &target) {
+            // A running node can rename a temporary file after it was listed.
+            ensure!(error.kind() == ErrorKind::NotFound, "failed to copy {}: {error}", item.path().display());
         }
     }
     Ok(())
