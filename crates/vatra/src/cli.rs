@@ -21,6 +21,7 @@ mod fields;
 mod fsck;
 mod help;
 mod hints;
+mod import_policy;
 mod inbox;
 mod input;
 mod join;

@@ -8,13 +8,14 @@ use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand};
 use vatra_api_types::routes::{ListSources, PutSource, RemoveSource, RunSource};
 use vatra_api_types::{SourceConfig, SourceKind, SourceName, SourceRequest, SourceStatus};
-use vatra_model::schema::enums::{Sector, Tlp};
-use vatra_model::{Class, WallMs};
+use vatra_model::WallMs;
+use vatra_model::schema::enums::Tlp;
 
 use super::api::Api;
 use super::audience::To;
 use super::exit::Exit;
 use super::fields::enum_parser;
+use super::import_policy::ImportPolicy;
 use super::input;
 use super::print::{self, Printer};
 use super::status::or_dash;
@@ -75,25 +76,8 @@ pub(crate) struct AddArgs {
     tlp: Option<Tlp>,
     #[command(flatten)]
     to: To,
-    /// TLP label for items that have none. Without this option, such items are rejected.
-    #[arg(long, value_parser = enum_parser(Tlp::ALL, Tlp::as_str))]
-    unlabelled_tlp: Option<Tlp>,
-    /// TLP label to use instead of a stricter one. This widens disclosure, so get the source's consent first.
-    #[arg(long, value_parser = enum_parser(Tlp::ALL, Tlp::as_str))]
-    relabel_tlp: Option<Tlp>,
-    /// Accept this unknown marking: the ID of a STIX marking definition, or a MISP tag. Can be repeated.
-    #[arg(long = "accept-marking", value_name = "MARKING")]
-    accepted_markings: Vec<String>,
-    /// Also import MISP events that their source has not published.
-    #[arg(long)]
-    include_unpublished: bool,
-    /// Sectors for items that specify none (comma-separated).
-    #[arg(long = "sector", value_name = "SECTOR", value_delimiter = ',',
-          value_parser = enum_parser(Sector::ALL, Sector::as_str))]
-    sectors: Vec<Sector>,
-    /// Priority class for items that specify none.
-    #[arg(long)]
-    class: Option<Class>,
+    #[command(flatten)]
+    policy: ImportPolicy,
     /// Place the items in the inbox for review instead of publishing them.
     #[arg(long)]
     review: bool,
@@ -144,12 +128,12 @@ fn request(args: AddArgs) -> anyhow::Result<PutSource> {
         since: args.since,
         tlp: args.tlp.unwrap_or(if args.to.audience.is_some() { Tlp::AmberStrict } else { Tlp::Green }),
         audience: args.to.audience,
-        unlabelled_tlp: args.unlabelled_tlp,
-        relabel_tlp: args.relabel_tlp,
-        accepted_markings: args.accepted_markings,
-        include_unpublished: args.include_unpublished,
-        sectors: args.sectors,
-        class: args.class,
+        unlabelled_tlp: args.policy.unlabelled_tlp,
+        relabel_tlp: args.policy.relabel_tlp,
+        accepted_markings: args.policy.accepted_markings,
+        include_unpublished: args.policy.include_unpublished,
+        sectors: args.policy.sectors,
+        class: args.policy.class,
         review: args.review,
     };
     Ok(PutSource { name: SourceName(args.name), body: SourceRequest { source, replace: args.replace } })

@@ -20,8 +20,7 @@ use vatra_formats::import::{
     DETECT_HEAD_BYTES, Format, INPUT_BYTES_MAX, ImportDefaults, ImportedItem, Importer, ProblemCause, detect, import,
 };
 use vatra_formats::origin::federation_id;
-use vatra_model::schema::enums::{Sector, Tlp};
-use vatra_model::{Class, MemberCode};
+use vatra_model::MemberCode;
 
 use self::batch::{Batch, ItemRef};
 use self::source::ImportedAlerts;
@@ -29,7 +28,7 @@ use self::tally::Tally;
 use crate::cli::api::Api;
 use crate::cli::audience::To;
 use crate::cli::exit::{Exit, usage};
-use crate::cli::fields::enum_parser;
+use crate::cli::import_policy::ImportPolicy;
 use crate::cli::input;
 use crate::cli::print::{self, Printer};
 use crate::cli::target::Target;
@@ -46,26 +45,8 @@ pub(crate) struct ImportArgs {
     /// Input format (default: detected automatically).
     #[arg(long, value_name = "ndjson|kev|misp|stix|csaf|cap|list|csv")]
     format: Option<Format>,
-    /// TLP label for items that have none. Without this option, such items are rejected.
-    #[arg(long, value_parser = enum_parser(Tlp::ALL, Tlp::as_str))]
-    unlabelled_tlp: Option<Tlp>,
-    /// TLP label to use instead of a stricter one. This widens disclosure, so get the source's consent first.
-    #[arg(long, value_parser = enum_parser(Tlp::ALL, Tlp::as_str))]
-    relabel_tlp: Option<Tlp>,
-    /// Accept this unknown marking: the ID of a STIX marking definition, or a MISP tag. TLP labels and all other
-    /// markings still apply. Repeat the option for several markings.
-    #[arg(long = "accept-marking", value_name = "MARKING")]
-    accepted_markings: Vec<String>,
-    /// Also import MISP events that their source has not published. Without this option, they are skipped.
-    #[arg(long)]
-    include_unpublished: bool,
-    /// Sectors for items that specify none (comma-separated).
-    #[arg(long = "sector", value_name = "SECTOR", value_delimiter = ',',
-          value_parser = enum_parser(Sector::ALL, Sector::as_str))]
-    sectors: Vec<Sector>,
-    /// Priority class for items that specify none.
-    #[arg(long)]
-    class: Option<Class>,
+    #[command(flatten)]
+    policy: ImportPolicy,
     /// Members allowed to edit the alerts (comma-separated; default: only the owner).
     #[arg(long = "writer", value_name = "MEMBER", value_delimiter = ',')]
     writers: Vec<MemberCode>,
@@ -109,14 +90,14 @@ fn import_file(args: &ImportArgs, file: &Path, api: Option<&Api>) -> anyhow::Res
     let charter = api.filter(|_| may_be_export).map(|api| api.call(ReadCharter {})).transpose()?;
     let defaults = ImportDefaults {
         federation: charter.map(|charter| federation_id(&charter.founding_hash)),
-        accepted_markings: args.accepted_markings.clone(),
-        unlabelled_tlp: args.unlabelled_tlp,
-        relabel_tlp: args.relabel_tlp,
-        sectors: args.sectors.clone(),
-        class: args.class,
+        accepted_markings: args.policy.accepted_markings.clone(),
+        unlabelled_tlp: args.policy.unlabelled_tlp,
+        relabel_tlp: args.policy.relabel_tlp,
+        sectors: args.policy.sectors.clone(),
+        class: args.policy.class,
         writers: args.writers.clone(),
         audience: args.to.audience.clone(),
-        include_unpublished: args.include_unpublished,
+        include_unpublished: args.policy.include_unpublished,
         file_name: file.file_name().filter(|name| *name != "-").map(|name| name.to_string_lossy().into_owned()),
     };
     let bar = progress_bar(|| import(&bytes, format, &defaults).count());
