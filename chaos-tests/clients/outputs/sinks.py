@@ -269,7 +269,7 @@ def mail():
     text = messages[0].get_content()
     assert all(part in text for part in ("Recommended action: Call us.", "hxxps://bad[.]example/x", "(lt): Tinklas neveikia")), text
     assert "Tinklas" not in messages[2].get_content(), "the edit has outdated the translation"
-    # LT has never connected, so the desk is told to call it.
+    # LT has never connected, so the notification asks the desk to call it.
     until("the attention item", lambda: any("LT does not know that the alert is cancelled" in it.get_content() for it in attention))
     hidden = call("GET", f"/alerts/{publish('MARKER', severity='severe', tlp='green', audience=['LT'])}")["code"]
     until("the sealed item", lambda: any(hidden in it.get_content() for it in attention))

@@ -115,7 +115,7 @@ fn repeated_restored_and_unseen_changes_are_not_lost() -> Result<()> {
     assert_eq!(wait_for(&lab, lt, &["severity_raised", "instruction_changed"])?[1]["diff"][0]["text"], "C");
     vatra(&lab, LT, &format!("duty clear {id}"))?;
 
-    // The owner is told of a co-writer's changes, and the co-writer is not.
+    // A co-writer's change creates an attention item for the owner, but not for the co-writer.
     lt.update(&id, &json!({"instruction": "D"}))?;
     clear(ua, &wait_for(&lab, ua, &["instruction_changed"])?[0])?;
     wait_for(&lab, lt, &[])?;

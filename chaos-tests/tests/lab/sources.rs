@@ -31,7 +31,7 @@ fn status(lab: &Lab, node: usize) -> Result<Value> {
 }
 
 /// Adds the source `feed`, which polls only on request, and returns its status after the first poll. `SECRET` in
-/// `options` stands for a file with credentials.
+/// `options` is replaced with the path of a credentials file.
 fn add(lab: &Lab, kind: &str, url: &str, options: &str) -> Result<Value> {
     let secret = lab.dir().join("secret");
     fs::write(&secret, SECRET)?;

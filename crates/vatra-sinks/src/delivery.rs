@@ -188,7 +188,7 @@ impl Sink {
             }
             let events =
                 items.iter().filter_map(|item| if let Item::Event(event) = item { self.message(event) } else { None });
-            // Imports notify nobody. A feed can have thousands of items.
+            // Bulk alerts trigger no notifications, because one import can create thousands.
             let is_news = |message: &Message| {
                 message.is_notable && message.encoded.summary().is_none_or(|it| it.class != Some(Class::Bulk))
             };

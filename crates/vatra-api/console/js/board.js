@@ -537,7 +537,7 @@ export function openBoard(main, { parameters, search }) {
     tick: () => {
       renderRows(() => true);
       attention.render();
-      // No event tells that an alert has left the period.
+      // No event is emitted when an alert leaves the period.
       if (filters.since) page.refresh();
     },
     focus: focusCurrent,
