@@ -4,9 +4,8 @@
 //! A counter nonce would be reused after a store is restored or a host is cloned. With a synthetic nonce, two
 //! ciphertexts under one key reveal only whether their plaintexts are equal.
 
-use chacha20poly1305::aead::{Aead, Payload};
-use chacha20poly1305::{ChaCha20Poly1305, KeyInit};
 use hkdf::Hkdf;
+use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
 use ring::hmac;
 use sha2::Sha256;
 use subtle::ConstantTimeEq;
@@ -16,8 +15,9 @@ use zeroize::Zeroizing;
 
 const FORMAT_VERSION: u8 = 1;
 const NONCE_BYTES: usize = 12;
+const TAG_BYTES: usize = 16;
 /// Size of the version byte, nonce and authentication tag.
-const OVERHEAD_BYTES: usize = 1 + NONCE_BYTES + 16;
+const OVERHEAD_BYTES: usize = 1 + NONCE_BYTES + TAG_BYTES;
 /// Minimum size of a padded ciphertext in bytes.
 const PADDED_BYTES_MIN: usize = 256;
 /// Maximum size of a change that can be sealed, in bytes.
@@ -39,7 +39,7 @@ pub enum OpenError {
 /// An HMAC key for deriving nonces and an AEAD key for encryption.
 pub(crate) struct Cipher {
     nonces: hmac::Key,
-    aead: ChaCha20Poly1305,
+    aead: LessSafeKey,
 }
 
 impl Cipher {
@@ -51,17 +51,21 @@ impl Cipher {
             .expect("64 bytes is a valid HKDF output length");
         Cipher {
             nonces: keyed(&keys[..32]),
-            aead: ChaCha20Poly1305::new_from_slice(&keys[32..]).expect("the key is 32 bytes long"),
+            aead: LessSafeKey::new(UnboundKey::new(&CHACHA20_POLY1305, &keys[32..]).expect("the key is 32 bytes long")),
         }
     }
 
     pub(crate) fn seal(&self, plain: &[u8]) -> Vec<u8> {
         let nonce: [u8; NONCE_BYTES] = *self.mac(plain).first_chunk().expect("the MAC is longer than the nonce");
-        let sealed = self
-            .aead
-            .encrypt(&nonce.into(), Payload { msg: plain, aad: &[FORMAT_VERSION] })
-            .expect("the plaintext is far below 256 GiB");
-        [&[FORMAT_VERSION][..], &nonce, &sealed].concat()
+        let mut sealed = [&[FORMAT_VERSION][..], &nonce, plain, &[0; TAG_BYTES]].concat();
+        let (text, tag) = sealed[1 + NONCE_BYTES..].split_at_mut(plain.len());
+        let result = self.aead.seal_in_place_separate_tag(
+            Nonce::assume_unique_for_key(nonce),
+            Aad::from([FORMAT_VERSION]),
+            text,
+        );
+        tag.copy_from_slice(result.expect("the plaintext is far below 256 GiB").as_ref());
+        sealed
     }
 
     pub(crate) fn open(&self, sealed: &[u8]) -> Result<Vec<u8>, OpenError> {
@@ -70,10 +74,11 @@ impl Cipher {
         if *version != FORMAT_VERSION {
             return Err(OpenError::Newer);
         }
-        let plain = self
-            .aead
-            .decrypt(&(*nonce).into(), Payload { msg, aad: &[FORMAT_VERSION] })
-            .map_err(|_| OpenError::Unreadable)?;
+        let mut plain = msg.to_vec();
+        let result =
+            self.aead.open_in_place(Nonce::assume_unique_for_key(*nonce), Aad::from([FORMAT_VERSION]), &mut plain);
+        let len = result.map_err(|_| OpenError::Unreadable)?.len();
+        plain.truncate(len);
         // Accept only the synthetic nonce, so that each plaintext has exactly one valid ciphertext.
         let nonce_matches = self.mac(&plain)[..NONCE_BYTES].ct_eq(nonce);
         if nonce_matches.into() { Ok(plain) } else { Err(OpenError::Unreadable) }

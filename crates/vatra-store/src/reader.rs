@@ -8,6 +8,7 @@ use vatra_model::{EntryHash, LogId, Position, RecordId, Seq};
 
 use crate::directory::Locks;
 use crate::engine::{Direction, Engine, EngineError, EngineKind, EngineSnapshot, Health, KeyRange};
+use crate::id_filter::IdFilter;
 use crate::page::{Page, PageLimits};
 use crate::recent::{RecentIds, RecentVersions};
 use crate::rows::{EntryRow, IdRow, MetaKey, StrayRow, StreamRow, parse_position_key};
@@ -20,6 +21,8 @@ use crate::space::Space;
 pub(crate) struct OpenStore {
     pub(crate) engine: Box<dyn Engine>,
     pub(crate) recent: RecentVersions,
+    /// The filter in front of ID lookups, or `None` if it could not be built.
+    pub(crate) id_filter: Option<Arc<IdFilter>>,
     pub(crate) corruption: Arc<CorruptionTracker>,
     /// Declared last so that it is dropped after the engine: a process that finds the store unlocked can open it.
     _lock: Option<Arc<Locks>>,
@@ -30,7 +33,8 @@ const SNAPSHOT_TRIES_MAX: usize = 100;
 
 impl OpenStore {
     pub(crate) fn new(engine: Box<dyn Engine>, recent: RecentIds, lock: Option<Arc<Locks>>) -> OpenStore {
-        OpenStore { engine, recent: RecentVersions::new(recent), corruption: Arc::default(), _lock: lock }
+        let id_filter = engine.snapshot().ok().and_then(|snapshot| IdFilter::load(&*snapshot, &recent)).map(Arc::new);
+        OpenStore { engine, recent: RecentVersions::new(recent), id_filter, corruption: Arc::default(), _lock: lock }
     }
 
     /// Returns an engine snapshot and the matching version of the ID buffer.
@@ -82,7 +86,12 @@ impl Reader {
     /// See [`ReadError`].
     pub fn snapshot(&self) -> Result<Snapshot, ReadError> {
         let (engine, recent) = self.shared.snapshot()?;
-        Ok(Snapshot { engine, recent, corruption: Arc::clone(&self.shared.corruption) })
+        Ok(Snapshot {
+            engine,
+            recent,
+            id_filter: self.shared.id_filter.clone(),
+            corruption: Arc::clone(&self.shared.corruption),
+        })
     }
 
     delegate_to_snapshot! {

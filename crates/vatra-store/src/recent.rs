@@ -38,7 +38,7 @@ const VERSIONS_MAX: usize = 8;
 const FAN_OUT: usize = 1 << 4;
 const _: () = assert!(FAN_OUT.pow(3) == BUCKETS as usize);
 
-type Bucket = Vec<(RecordId, IdRow)>;
+type Bucket = [(RecordId, IdRow)];
 type Node<T> = [Arc<T>; FAN_OUT];
 
 /// The buffered ID rows as of one commit. Clones share their buckets.
@@ -202,13 +202,12 @@ impl RecentIds {
 
     fn insert(&mut self, ids: &[(RecordId, IdRow)]) {
         for (record, id) in ids {
-            let bucket = Arc::make_mut(self.bucket_mut(bucket_of(*record)));
+            let bucket = self.bucket_mut(bucket_of(*record));
             match bucket.binary_search_by_key(record, |(record, _)| *record) {
-                Ok(index) => bucket[index].1 = *id,
+                Ok(index) => Arc::make_mut(bucket)[index].1 = *id,
                 Err(index) => {
-                    // A cloned bucket has no spare capacity, and would otherwise double in size for one row.
-                    bucket.reserve_exact(1);
-                    bucket.insert(index, (*record, *id));
+                    let (before, after) = bucket.split_at(index);
+                    *bucket = before.iter().chain([&(*record, *id)]).chain(after).copied().collect();
                     self.row_count += 1;
                 }
             }

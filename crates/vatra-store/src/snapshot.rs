@@ -10,6 +10,7 @@ use vatra_model::{EntryHash, LogId, RecordId, Seq};
 
 use crate::corruption::{Corruption, CorruptionKind, verify_checksum};
 use crate::engine::{Direction, EngineError, EngineSnapshot, KeyRange};
+use crate::id_filter::IdFilter;
 use crate::page::{PAGE_ROWS_MAX, Page, PageBuilder, PageLimits, merge_recent};
 use crate::recent::RecentIds;
 use crate::rows::{EntryRow, IdRow, MetaKey, StrayRow, entry_key, parse_entry_key, parse_stray_key, stray_key};
@@ -53,6 +54,7 @@ pub type SmallRows = Page<(Vec<u8>, Vec<u8>), Vec<u8>>;
 pub struct Snapshot {
     pub(crate) engine: Box<dyn EngineSnapshot>,
     pub(crate) recent: Arc<RecentIds>,
+    pub(crate) id_filter: Option<Arc<IdFilter>>,
     pub(crate) corruption: Arc<CorruptionTracker>,
 }
 
@@ -139,6 +141,9 @@ impl Snapshot {
     /// # Errors
     /// See [`ReadError`].
     pub fn id(&self, record: RecordId) -> Result<Option<IdRow>, ReadError> {
+        if self.id_filter.as_ref().is_some_and(|filter| !filter.may_contain(record)) {
+            return Ok(None);
+        }
         if let Some(id) = self.recent.id(record) {
             return Ok(Some(id).filter(|id| *id != IdRow::DELETED));
         }
@@ -280,7 +285,7 @@ impl Snapshot {
 
     /// Wraps an engine snapshot during startup, while the ID buffer is still being loaded.
     pub(crate) fn while_loading(engine: Box<dyn EngineSnapshot>, recent: RecentIds) -> Snapshot {
-        Snapshot { engine, recent: Arc::new(recent), corruption: Arc::default() }
+        Snapshot { engine, recent: Arc::new(recent), id_filter: None, corruption: Arc::default() }
     }
 
     /// Returns the engine snapshot, for checks that need unverified rows.

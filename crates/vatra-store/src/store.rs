@@ -135,6 +135,9 @@ impl Store {
     }
 
     fn commit_with_ids(&mut self, ids: &[(RecordId, IdRow)], batch: &mut Batch) -> Result<(), CommitError> {
+        if let Some(filter) = &self.shared.id_filter {
+            ids.iter().for_each(|(record, _)| filter.insert(*record));
+        }
         let recent = &self.shared.recent;
         if !ids.is_empty() {
             recent.add(recent.latest().staged(ids, self.next_position, batch));

@@ -67,6 +67,30 @@ fn put(engine: &dyn Engine, rows: &[(Space, &[u8], &[u8])]) {
 }
 
 #[test]
+fn batch_updates_and_appends_many_rows() {
+    with_each_engine(|open| {
+        let temp = tempfile::tempdir().unwrap();
+        let (engine, mut expected) = (open(temp.path()), BTreeMap::new());
+        for (round, numbers) in [0..500_u16, 499..2_000, 1_900..2_005].into_iter().enumerate() {
+            let mut batch = Batch::new();
+            for number in numbers {
+                let (key, value) = (number.to_be_bytes().to_vec(), vec![round as u8; 80]);
+                if number % 7 == round as u16 {
+                    batch.delete(Space::Stream, &key);
+                    expected.remove(&key);
+                } else {
+                    batch.put(Space::Stream, &key, &value);
+                    expected.insert(key, value);
+                }
+            }
+            engine.commit(&batch).unwrap();
+        }
+        let stored = rows(&*engine.snapshot().unwrap(), Space::Stream, KeyRange::ALL, Direction::Forward);
+        assert_eq!(stored, Vec::from_iter(expected));
+    });
+}
+
+#[test]
 fn batch_spans_all_spaces_and_survives_reopen() {
     with_each_engine(|open| {
         let temp = tempfile::tempdir().unwrap();

@@ -39,7 +39,7 @@ const FILE_NAMES: [&str; 2] = ["journal-a", "journal-b"];
 /// Maximum size in bytes of a journaled batch. A larger batch is cheaper to commit directly than to write twice.
 const BATCH_BYTES_MAX: usize = 128 * 1024;
 /// Size in bytes of the active file that triggers an immediate checkpoint.
-const CHECKPOINT_BYTES: u64 = JOURNAL_BYTES / 4;
+const CHECKPOINT_BYTES: u64 = JOURNAL_BYTES / 2;
 /// Time for which commits accumulate before a checkpoint. A checkpoint costs three fsyncs, which compete for the disk
 /// with any alert that arrives meanwhile.
 const CHECKPOINT_DELAY: Duration = if cfg!(test) { Duration::from_millis(3) } else { Duration::from_secs(5) };

@@ -15,25 +15,30 @@ mod overlay;
 use std::fmt;
 use std::fs::File;
 use std::io;
-use std::ops::ControlFlow;
+use std::ops::{Bound, ControlFlow};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use redb::backends::FileBackend;
-use redb::{Database, Durability, ReadOnlyTable, ReadTransaction, ReadableTableMetadata, TableDefinition};
+use redb::{
+    Database, Durability, ReadOnlyTable, ReadTransaction, ReadableTable, ReadableTableMetadata, TableDefinition,
+};
 
 use crate::engine::circuit_breaker::CircuitBreaker;
 use crate::engine::fault::{catch_engine_panic, from_io, from_panic, reason};
 use crate::engine::memory::bound;
 use crate::engine::{
-    Batch, Direction, Engine, EngineError, EngineKind, EngineSnapshot, Health, KeyRange, ReadOnlyReason, Visitor,
+    Batch, Direction, Engine, EngineError, EngineKind, EngineSnapshot, Health, KeyRange, OpRef, ReadOnlyReason, Visitor,
 };
 use crate::space::Space;
 
 use self::handle::{Access, Opener, RedbFile};
 use self::overlay::Overlay;
+
+/// Minimum number of appended rows for which a cursor is used.
+const CURSOR_ROWS_MIN: usize = 16;
 
 /// An engine backed by one redb file.
 pub(crate) struct RedbEngine {
@@ -255,15 +260,30 @@ fn write(database: &Database, batch: &Batch) -> Result<(), CommitFailure> {
     let mut before = Vec::with_capacity(ops.len());
     for run in ops.chunk_by(|a, b| a.space == b.space) {
         let mut table = transaction.open_table(table(run[0].space)).map_err(|error| early(error.into()))?;
-        for op in run {
+        let last = table.last().map_err(|error| early(error.into()))?.map(|(key, _)| key.value().to_vec());
+        let (updates, appends) = run.split_at(run.partition_point(|op| Some(op.key) <= last.as_deref()));
+        for op in updates {
             let old = match op.value {
                 Some(value) => table.insert(op.key, value),
                 None => table.remove(op.key),
             };
             before.push(old.map_err(|error| early(error.into()))?.map(|old| old.value().to_vec()));
         }
+        append(&mut table, appends).map_err(early)?;
+        before.extend(appends.iter().map(|_| None));
     }
     transaction.commit().map_err(|error| CommitFailure { error: classify(error), before: Some(before) })
+}
+
+/// Applies sorted operations whose keys all follow the last row. A cursor does that about three times as fast as `insert`.
+fn append(table: &mut redb::Table<'_, &[u8], &[u8]>, ops: &[OpRef<'_>]) -> Result<(), redb::Error> {
+    let puts = Vec::from_iter(ops.iter().filter_map(|op| Some((op.key, op.value?))));
+    if puts.len() < CURSOR_ROWS_MIN {
+        return puts.into_iter().try_for_each(|(key, value)| Ok(table.insert(key, value).map(drop)?));
+    }
+    let mut cursor = table.upper_bound_mut(Bound::<&[u8]>::Unbounded)?;
+    puts.into_iter().try_for_each(|(key, value)| cursor.insert_before(key, value))?;
+    Ok(cursor.close()?)
 }
 
 /// Returns the batch that undoes `batch`, given the previous values of its rows.
