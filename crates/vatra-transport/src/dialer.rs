@@ -242,6 +242,16 @@ impl Dialer {
         }
     }
 
+    /// Makes the first attempt to each of the `nodes` due now. The usual delay keeps two nodes that start or lose their
+    /// link together from dialling at the same time, which does not apply when only this node ends a drill.
+    pub(crate) fn expedite(&mut self, now: Instant, nodes: impl Iterator<Item = NodeKey>) {
+        for node in nodes {
+            if let Some(target) = self.targets.get_mut(&Destination::Node(node)) {
+                target.backoff.next = now;
+            }
+        }
+    }
+
     /// Returns the attempts to start now. Peers with no attempt in flight come first, then the most overdue.
     pub(crate) fn due(&mut self, now: Instant) -> Vec<Attempt> {
         let mut due: Vec<(bool, Instant, Destination)> = self

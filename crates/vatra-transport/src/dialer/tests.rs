@@ -248,3 +248,11 @@ fn already_connected_target_is_not_dialled() {
     world.dialer.disconnected(world.now, key(1), true);
     assert!(!world.advance(SECOND).is_empty());
 }
+
+#[test]
+fn expedited_peer_is_dialled_at_once() {
+    let mut world = World::new(2, 16);
+    world.dialer.expedite(world.now, [key(2)].into_iter());
+    let due = Vec::from_iter(world.dialer.due(world.now).into_iter().map(|attempt| attempt.to));
+    assert_eq!(due, [Destination::Node(key(2))]);
+}

@@ -30,7 +30,7 @@ const PROVISIONAL_LINKS_MAX: usize = 64;
 impl Driver {
     /// Applies the latest desired state: closes links that are no longer permitted and updates the dial targets.
     pub(super) fn apply_desired_state(&mut self) {
-        self.desired = self.shared.desired().clone();
+        let previous = std::mem::replace(&mut self.desired, self.shared.desired().clone());
         let own = self.shared.node();
         let allowed = self.desired.admission.allowed.iter().copied();
         let admitted = allowed.filter(|node| *node != own && !self.desired.cut.contains(*node)).collect();
@@ -46,6 +46,7 @@ impl Driver {
         }
         self.histories.retain(|node, _| self.admitted.contains(node));
         self.plan_dials();
+        self.dialer.expedite(Instant::now(), self.admitted.iter().copied().filter(|node| previous.cut.contains(*node)));
     }
 
     /// Returns whether `node` may link, either because it is allowed or provisionally.
