@@ -58,5 +58,6 @@ fn slot_bytes(slot: &WireSlot) -> usize {
     match slot {
         WireSlot::Present(bytes) => bytes.len() * CHANGES_PERCENT / 100,
         WireSlot::Erased(hash) => hash.len(),
+        WireSlot::Compressed(_, compressed) => compressed.as_bytes().len(),
     }
 }

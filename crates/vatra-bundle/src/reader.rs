@@ -286,7 +286,8 @@ impl<R: Read> BundleReader<R> {
         let log = run.log;
         let (_, public) = self.logs.get(&log).ok_or(ReadError::UndescribedLog { offset, log })?;
         let reject = |(seq, source): (Seq, EntryError)| ReadError::Entry { log, seq: seq.0, source };
-        entries.extend(run.check(public).map_err(reject)?);
+        // A block is compressed as a whole, so it contains no compressed changes.
+        entries.extend(run.check(public, &mut 0).map_err(reject)?);
         Ok(())
     }
 }

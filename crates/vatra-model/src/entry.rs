@@ -4,12 +4,16 @@
 //! entry can be verified and applied on its own. Its `prev` hash links it to its predecessor once the gap before it is
 //! filled. See `docs/reference/protocol.md`, section 2.
 
+mod compressed;
+
 use std::sync::Arc;
 
 use bincode::{Decode, Encode};
 use sha2::{Digest, Sha256};
 use thiserror::Error;
 
+use self::compressed::CompressionCache;
+pub use self::compressed::{CompressedChanges, ENCODED_CHANGES_BYTES_MAX, SMALL_CHANGES_BYTES_MAX};
 use crate::class::Class;
 use crate::ids::{ChangeId, EntryHash, KeyId, LogId, Realm, Seq};
 use crate::keys::{LABEL_ENTRY, Public, SIGNATURE_LEN, Secret, SignatureBytes, VerifyError};
@@ -75,6 +79,9 @@ pub enum EntryError {
     /// The encoded changes are truncated or followed by trailing bytes.
     #[error("the entry is truncated or has trailing bytes")]
     Length,
+    /// The compressed changes are corrupt, or their size is outside the limits.
+    #[error("the compressed changes are corrupt, or their size is outside the limits")]
+    Compression,
     /// The entry has no changes, or exceeds a count or size limit.
     #[error(
         "the entry has {changes} changes totalling {bytes} bytes, but the limits are {ENTRY_CHANGES_MAX} \
@@ -298,7 +305,11 @@ impl Entry {
         let header = draft.header_for(&changes);
         let bytes = header.encode();
         let entry = Entry { header, signature: secret.sign(LABEL_ENTRY, &bytes), changes };
-        Ok(CheckedEntry { hash: EntryHash(Sha256::digest(bytes).into()), entry })
+        Ok(CheckedEntry {
+            hash: EntryHash(Sha256::digest(bytes).into()),
+            entry,
+            compressed: CompressionCache::default(),
+        })
     }
 
     /// Verifies the sizes, the hashes and the origin's signature.
@@ -333,7 +344,11 @@ impl Entry {
         header.validate()?;
         let bytes = header.encode();
         origin.verify(LABEL_ENTRY, &bytes, &self.signature)?;
-        Ok(CheckedEntry { hash: EntryHash(Sha256::digest(bytes).into()), entry: self })
+        Ok(CheckedEntry {
+            hash: EntryHash(Sha256::digest(bytes).into()),
+            entry: self,
+            compressed: CompressionCache::default(),
+        })
     }
 
     /// Encodes the changes in the format that [`Entry::decode_changes`] reads.
@@ -410,6 +425,7 @@ fn check_sizes(changes: &[Slot]) -> Result<(), EntryError> {
 pub struct CheckedEntry {
     hash: EntryHash,
     entry: Entry,
+    compressed: CompressionCache,
 }
 
 impl CheckedEntry {
@@ -438,9 +454,26 @@ impl CheckedEntry {
             .map(|(index, slot)| (ChangeId::derive(&self.hash, index), index, slot.bytes()))
     }
 
+    /// Returns the changes in the compressed form in which they arrived, or else compresses them on the first call.
+    ///
+    /// Returns `None` if [`CompressedChanges::of`] does.
+    #[must_use]
+    pub fn compressed_changes(&self) -> Option<&CompressedChanges> {
+        self.compressed.0.get_or_init(|| CompressedChanges::of(&self.entry)).as_ref()
+    }
+
+    /// Attaches the value from which the changes were decoded, if any.
+    pub(crate) fn decoded_from(self, compressed: Option<CompressedChanges>) -> CheckedEntry {
+        CheckedEntry {
+            compressed: compressed.map_or(self.compressed, |value| CompressionCache(Some(value).into())),
+            ..self
+        }
+    }
+
     /// Returns a copy in which the selected changes are erased. The hash and signature remain valid.
     pub(crate) fn without(&self, is_dropped: impl Fn(u16) -> bool) -> CheckedEntry {
-        let mut stripped = self.clone();
+        // The compressed form still contains the erased changes.
+        let mut stripped = CheckedEntry { compressed: CompressionCache::default(), ..self.clone() };
         (0..)
             .zip(&mut stripped.entry.changes)
             .filter(|(index, _)| is_dropped(*index))

@@ -3,6 +3,8 @@
 //! A packed value is a tag byte followed by the data. Tag 0 is uncompressed, tag 1 is zstd (RFC 8878), and tag 2 is
 //! zstd with the `alert-1` dictionary, whose id appears in the zstd frame header.
 
+use std::cell::RefCell;
+
 use thiserror::Error;
 use zstd::bulk::{Compressor, Decompressor};
 
@@ -120,6 +122,17 @@ impl Packer {
             _ => Err(UnpackError::Tag),
         }
     }
+}
+
+/// Calls `work` with this thread's packer.
+///
+/// # Panics
+/// Panics if `work` calls this function again.
+pub fn with_packer<T>(work: impl FnOnce(&mut Packer) -> T) -> T {
+    thread_local! {
+        static PACKER: RefCell<Packer> = RefCell::default();
+    }
+    PACKER.with_borrow_mut(work)
 }
 
 /// Wraps `bytes` as an uncompressed packed value, which avoids the cost of compression.

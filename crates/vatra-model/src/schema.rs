@@ -130,8 +130,8 @@ impl SectionSchema {
     /// Returns the rule of a field, or `None` if this version does not know the field.
     #[must_use]
     pub fn rule(self, name: &str) -> Option<Rule> {
-        let rules = self.rules();
-        rules.binary_search_by(|(known, _)| (*known).cmp(name)).ok().map(|index| rules[index].1)
+        // Most names differ in length, so a scan compares fewer strings than a binary search would.
+        self.rules().iter().find(|(known, _)| *known == name).map(|(_, rule)| *rule)
     }
 }
 

@@ -62,13 +62,19 @@ impl WallMs {
         let ms = u64::try_from(local.as_millis() - 1_000 * i128::from(offset_s)).ok()?;
         (ms <= WALL_MS_MAX).then_some(WallMs(ms))
     }
+
+    /// Formats the UTC time with three fractional digits, followed by `suffix`.
+    pub(crate) fn to_rfc3339(self, suffix: &str) -> Result<String, fmt::Error> {
+        let at = EPOCH.checked_add(Duration::from_millis(self.0.min(WALL_MS_MAX))).map_err(|_| fmt::Error)?;
+        let mut text = String::with_capacity(32);
+        DateTimePrinter::new().precision(Some(3)).print_datetime(&at, &mut text).map_err(|_| fmt::Error)?;
+        Ok(text + suffix)
+    }
 }
 
 impl fmt::Display for WallMs {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let ms = self.0.min(WALL_MS_MAX);
-        let at = EPOCH.checked_add(Duration::from_millis(ms)).map_err(|_| fmt::Error)?;
-        f.pad(&(DateTimePrinter::new().precision(Some(3)).datetime_to_string(&at) + "Z"))
+        f.pad(&self.to_rfc3339("Z")?)
     }
 }
 

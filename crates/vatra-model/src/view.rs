@@ -226,9 +226,7 @@ impl WallUs {
 
 impl fmt::Display for WallUs {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let text = self.to_ms().to_string();
-        let without_zone = text.strip_suffix('Z').unwrap_or(&text);
-        f.pad(&format!("{without_zone}{:03}Z", self.0 % 1000))
+        f.pad(&self.to_ms().to_rfc3339(&format!("{:03}Z", self.0 % 1000))?)
     }
 }
 

@@ -43,7 +43,7 @@ use vatra_projection::projector::Projector;
 use vatra_projection::quarantine::Quarantine;
 use vatra_projection::rows::{IncarnationRow, StateRow};
 use vatra_projection::views::Views;
-use vatra_replica::{Batch, CheckedLog, Effect, Event, Input, Now, Reject, Replica};
+use vatra_replica::{Batch, CheckedLog, Effect, Event, Input, Now, Reject, Replica, Workers};
 use vatra_store::{Commit, CommitError, Health, ReadError};
 use vatra_stream::StoredEvent;
 
@@ -214,6 +214,12 @@ impl NodeCore {
         self.serials = Some(serials);
     }
 
+    /// Sets the threads that run the pure stages of large rounds. By default, they run on the calling thread.
+    pub fn set_workers(&mut self, workers: Workers) {
+        self.replica.set_workers(workers.clone());
+        self.projector.workers = workers;
+    }
+
     /// Processes `inputs`, commits the resulting batch and returns the actions to carry out.
     ///
     /// Call this whenever an input arrives, and no later than [`NodeCore::deadline`].
@@ -231,6 +237,7 @@ impl NodeCore {
                 CoreInput::Import { import, logs, entries } => self.import(now, import, logs, entries, &mut effects),
             }
         }
+        self.calls.snapshot = None;
         self.refetch_corrupt(now, &mut effects);
         self.replica.handle(now, Input::Tick, &mut effects);
         self.has_written = false;

@@ -22,6 +22,7 @@ use tokio::task::JoinSet;
 use vatra_api::AuditEvent;
 use vatra_projection::incarnations::{self, IncarnationRequest};
 use vatra_projection::listing::{ClockBounds, Listing};
+use vatra_replica::Workers;
 use vatra_site::{Site, StoreHistory};
 use vatra_stream::StoreId;
 use vatra_transport::{Identity, Mesh, MeshConfig, MeshEvents, MeshLimits};
@@ -62,6 +63,8 @@ const DRIVER_STALL_TIMEOUT: Duration = Duration::from_secs(20);
 /// Separate runtimes cannot delay each other, and a single thread that polls its own sockets needs fewer context
 /// switches than several. CPU-heavy work runs on dedicated threads.
 const RUNTIME_THREADS: usize = 1;
+/// Maximum number of threads for the parallel stages of a round. With more, the sequential stage would dominate anyway.
+const WORKERS_MAX: usize = 8;
 
 /// The reason why a node stopped serving.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -281,6 +284,10 @@ impl Node {
         let site = Arc::new(Site::start(Arc::new(host), me.key, history));
         let serials = Arc::new(SerialNumbers::new(site.clone(), me));
         core.set_serial_allocator(serials.clone());
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        core.set_workers(
+            Workers::start(cores.min(WORKERS_MAX), "vatra-worker").context("failed to start worker threads")?,
+        );
         core.restore_quarantined(site.read(|state| state.quarantined()))?;
         let served = ServedFile::load(&config.dir);
         let bounds = ClockBounds { not_before: core.not_before(), served: served.get() };

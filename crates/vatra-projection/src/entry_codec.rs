@@ -1,31 +1,27 @@
 //! Storage encoding of entries: header, signature and packed changes.
 
-use vatra_model::entry::{HEADER_LEN, SIGNED_HEADER_LEN};
-use vatra_model::limits::{ENTRY_BYTES_MAX, ENTRY_CHANGES_MAX};
+use vatra_model::entry::{
+    CompressedChanges, ENCODED_CHANGES_BYTES_MAX, HEADER_LEN, SIGNED_HEADER_LEN, SMALL_CHANGES_BYTES_MAX,
+};
+use vatra_model::limits::ENTRY_CHANGES_MAX;
 use vatra_model::pack::{Packer, as_plain, plain_bytes};
 use vatra_model::{Entry, EntryHash, EntryHeader};
 
 use crate::error::Context;
 use crate::{ProjectionError, Result};
 
-/// Maximum size in bytes of an entry's changes, including the length prefix of each.
-const CHANGES_BYTES_MAX: usize = ENTRY_BYTES_MAX + ENTRY_CHANGES_MAX * 36;
-
-/// Maximum size in bytes of changes whose compression is left to [`compress_entry`].
+/// Encodes `entry` for the store, with its changes in the `compressed` form if there is one.
 ///
-/// Larger changes are compressed immediately, because they would fill the store's write-ahead log.
-const DEFERRED_COMPRESSION_BYTES_MAX: usize = 16 * 1024;
+/// Large entries are compressed before their commit, because they would fill the store's write-ahead log. Small ones are
+/// left to [`compress_entry`].
+pub fn pack_entry(entry: &Entry, compressed: Option<&CompressedChanges>) -> Vec<u8> {
+    let row = |changes: &[u8]| [&entry.header.encode()[..], &entry.signature, changes].concat();
+    compressed.map_or_else(|| row(&as_plain(&entry.encode_changes())), |compressed| row(compressed.as_bytes()))
+}
 
-/// Encodes `entry` for the store. Small entries are left uncompressed until the next checkpoint.
-pub fn pack_entry(packer: &mut Packer, entry: &Entry) -> Vec<u8> {
-    let changes = entry.encode_changes();
-    let changes =
-        if changes.len() <= DEFERRED_COMPRESSION_BYTES_MAX { as_plain(&changes) } else { packer.pack(&changes) };
-    let mut bytes = Vec::with_capacity(SIGNED_HEADER_LEN + changes.len());
-    bytes.extend_from_slice(&entry.header.encode());
-    bytes.extend_from_slice(&entry.signature);
-    bytes.extend_from_slice(&changes);
-    bytes
+/// Returns the compressed changes of a stored entry, if it has some that can be sent to a peer as they are.
+pub fn compressed_changes(bytes: &[u8]) -> Option<CompressedChanges> {
+    CompressedChanges::from_packed(bytes.get(SIGNED_HEADER_LEN..)?)
 }
 
 /// Compresses a value that [`pack_entry`] left uncompressed, or returns `None` for any other value.
@@ -33,7 +29,8 @@ pub fn pack_entry(packer: &mut Packer, entry: &Entry) -> Vec<u8> {
 /// The store calls this at a checkpoint, off the commit path.
 pub fn compress_entry(packer: &mut Packer, bytes: &[u8]) -> Option<Vec<u8>> {
     let (head, changes) = bytes.split_at_checked(SIGNED_HEADER_LEN)?;
-    let plain = plain_bytes(changes).filter(|plain| plain.len() <= DEFERRED_COMPRESSION_BYTES_MAX)?;
+    // Each change has a length prefix of four bytes.
+    let plain = plain_bytes(changes).filter(|plain| plain.len() <= SMALL_CHANGES_BYTES_MAX + 4 * ENTRY_CHANGES_MAX)?;
     Some([head, &packer.pack(plain)].concat())
 }
 
@@ -51,7 +48,7 @@ pub fn unpack_entry(packer: &mut Packer, bytes: &[u8]) -> Result<Entry> {
     }
     let (header, _) = unpack_header(bytes)?;
     let signature = bytes[HEADER_LEN..SIGNED_HEADER_LEN].try_into().expect("signature should be 64 bytes");
-    let changes = packer.unpack(&bytes[SIGNED_HEADER_LEN..], CHANGES_BYTES_MAX)?;
+    let changes = packer.unpack(&bytes[SIGNED_HEADER_LEN..], ENCODED_CHANGES_BYTES_MAX)?;
     Ok(Entry { header, signature, changes: Entry::decode_changes(&changes, header.change_count)? })
 }
 
@@ -78,7 +75,7 @@ mod tests {
             let changes = vec![b"short".to_vec(), vec![b'x'; length]];
             let checked =
                 Entry::sign(&draft, changes, &Secret::from_seed(&[1; 32])).expect("input should be within limits");
-            let journaled = pack_entry(&mut packer, checked.entry());
+            let journaled = pack_entry(checked.entry(), checked.compressed_changes());
             let stored = compress_entry(&mut packer, &journaled).unwrap_or(journaled.clone());
             assert!(stored.len() < 600, "{} bytes", stored.len());
             assert_eq!(compress_entry(&mut packer, &stored), None, "a compressed entry must not be compressed again");

@@ -10,6 +10,7 @@ mod departures;
 mod erasure;
 mod notices;
 mod parts;
+mod preparation;
 mod record_state;
 mod restoration;
 mod retraction;
@@ -26,25 +27,23 @@ use std::time::{Duration, Instant};
 use vatra_model::change::record_id;
 use vatra_model::charter::Charter;
 use vatra_model::erasure::{DeletionProgress, ErasureLedger};
-use vatra_model::fork::stray_log;
-use vatra_model::pack::Packer;
 use vatra_model::view::Summary;
 use vatra_model::{Change, CheckedEntry, EntryHash, KeyId, LogId, NodeKey, Position, RecordId, Seq, WallMs};
 use vatra_record::MissingDependency;
-use vatra_replica::Batch;
+use vatra_replica::{Batch, Workers};
 use vatra_store::{Commit, EntryRow, MetaKey, ReadError, Reader};
 use vatra_stream::StoredEvent;
 
 use self::departures::DepartureScan;
 use self::erasure::{ErasureQueue, ErasureStep};
+use self::preparation::{PreparedCreate, PreparedEntry};
 use self::unsealing::{UnsealState, UnsealUpdate};
 use crate::Result;
 use crate::crash_marker::CrashMarker;
-use crate::entry_codec::pack_entry;
 use crate::error::Context;
 use crate::expiry::{self, Expiry};
 use crate::metrics::ProjectorMetrics;
-use crate::origins::{OriginInfo, Origins};
+use crate::origins::Origins;
 use crate::pending;
 use crate::quarantine::{Quarantine, QuarantinedChange, Reason, WHOLE_ENTRY};
 use crate::rows::{IncarnationRow, StateRow, stored_state};
@@ -173,8 +172,8 @@ pub struct Projector {
     pub crash_marker: Box<dyn CrashMarker>,
     /// The change being applied: log, sequence number and index in the entry. It remains set after a panic.
     current_change: Option<(LogId, Seq, u16)>,
-    /// Compresses entries for the store.
-    pub packer: Packer,
+    /// The threads that prepare large batches. By default, there are none.
+    pub workers: Workers,
     /// The store state as of the last durable commit.
     pub state: StateRow,
     /// The current incarnation.
@@ -240,7 +239,7 @@ impl Projector {
             quarantine,
             crash_marker: Box::default(),
             current_change: None,
-            packer: Packer::new(),
+            workers: Workers::default(),
             state,
             incarnation,
             backlog: BTreeSet::new(),
@@ -273,13 +272,12 @@ impl Projector {
     ) -> Result<ProjectedChunk> {
         let mut skipped = BTreeSet::new();
         loop {
-            // Unwinding is safe here: the round is discarded as a whole, and the packer is replaced below.
+            // Unwinding is safe here: the round is discarded as a whole.
             let result = catch_unwind(AssertUnwindSafe(|| self.project_chunk(batch, from, me, next, now, &skipped)));
             self.crash_marker.end();
             match result {
                 Ok(projected) => return projected,
                 Err(panic) => {
-                    self.packer = Packer::new();
                     self.metrics.panics.inc();
                     match self.current_change.take() {
                         Some(at) if skipped.len() < PANICS_MAX && skipped.insert(at) => {
@@ -326,16 +324,19 @@ impl Projector {
                 self.emit_departure_notices(&mut round)?;
             }
         }
-        for entry in batch.entries[from..].iter().take(self.crash_marker.chunk_entries_max()) {
-            if round.is_full() {
-                break;
+        let end = batch.entries.len().min(from.saturating_add(self.crash_marker.chunk_entries_max()));
+        while round.out.next_entry < end && !round.is_full() {
+            for prepared in self.prepare(&round, &batch.entries[round.out.next_entry..end])? {
+                if round.is_full() {
+                    break;
+                }
+                let (started, checked) = (Instant::now(), &batch.entries[round.out.next_entry]);
+                self.project_entry(&mut round, checked, prepared)?;
+                if started.elapsed() > SLOW_ENTRY_THRESHOLD {
+                    self.metrics.slow_entries.inc();
+                }
+                round.out.next_entry += 1;
             }
-            let started = Instant::now();
-            self.project_entry(&mut round, entry)?;
-            if started.elapsed() > SLOW_ENTRY_THRESHOLD {
-                self.metrics.slow_entries.inc();
-            }
-            round.out.next_entry += 1;
         }
         self.current_change = None;
         self.emit_part_notices(&mut round)?;
@@ -396,26 +397,25 @@ impl Projector {
                 && !self.removal_work.retraction.awaits_charter)
     }
 
-    fn project_entry(&mut self, round: &mut Round<'_>, checked: &Arc<CheckedEntry>) -> Result<()> {
-        let header = *checked.header();
-        let hash = checked.hash();
-        let origin =
-            self.views.origins.get(&header.log).context("accepted entry belongs to a log without a descriptor")?;
+    fn project_entry(
+        &mut self,
+        round: &mut Round<'_>,
+        checked: &Arc<CheckedEntry>,
+        prepared: PreparedEntry,
+    ) -> Result<()> {
+        let PreparedEntry { decoded, packed, creates } = prepared;
+        let (header, hash, stored) = (decoded.entry.header, decoded.hash, decoded.stored);
         if !self.accept_missing_entry(round, checked)? {
             return Ok(());
         }
-        let skip_reason = self.begin_entry(round, &origin, hash);
-        let bytes = pack_entry(&mut self.packer, checked.entry());
-        round.bytes += bytes.len();
-        let is_stray = round.batch.strays.contains(&hash);
-        let stored = if is_stray { stray_log(header.log, hash) } else { header.log };
-        round.out.commit.entries.push(EntryRow { log: stored, seq: header.seq, bytes });
-        let decoded = Arc::new(DecodedEntry { entry: checked.entry().clone(), hash, stored, origin });
+        let skip_reason = self.begin_entry(round, &decoded);
+        round.bytes += packed.len();
+        round.out.commit.entries.push(EntryRow { log: stored, seq: header.seq, bytes: packed });
         // If a corrupt row exists for this entry, its changes were applied when that row was written.
         let is_corrupt = || matches!(round.snapshot.entry(stored, header.seq), Err(ReadError::Corrupt(_)));
         let is_repair = round.batch.repaired.contains(&hash)
             || (is_corrupt() && !round.batch.refetched.contains(&hash) && was_applied(round, &decoded));
-        if is_stray {
+        if round.batch.strays.contains(&hash) {
             round.out.commit.strays.push(stray_row(header.log, header.seq, hash, header.prev));
         }
         round.entries.push(decoded.clone());
@@ -428,27 +428,36 @@ impl Projector {
         if round.batch.refetched.contains(&hash) {
             return self.restore_changes(round, skip_reason);
         }
-        self.project_changes(round, skip_reason)
+        self.project_changes(round, skip_reason, creates)
     }
 
     /// Records the entry in the crash marker. Returns a quarantine reason instead if the entry may crash the process.
-    fn begin_entry(&mut self, round: &mut Round<'_>, origin: &OriginInfo, hash: EntryHash) -> Option<Reason> {
-        round.out.hashes.push(hash);
-        if self.crash_marker.is_poison(&hash) {
+    fn begin_entry(&mut self, round: &mut Round<'_>, decoded: &DecodedEntry) -> Option<Reason> {
+        round.out.hashes.push(decoded.hash);
+        let skip_reason = self.skip_reason(round, decoded);
+        // An entry that was just signed locally is lost in a crash, so it cannot cause a second one.
+        if skip_reason.is_none() && !round.batch.is_just_signed {
+            self.crash_marker.begin(decoded.hash);
+        }
+        skip_reason
+    }
+
+    /// Returns the reason to quarantine an entry without decoding it, if it may crash the process.
+    fn skip_reason(&self, round: &Round<'_>, decoded: &DecodedEntry) -> Option<Reason> {
+        if self.crash_marker.is_poison(&decoded.hash) {
             return Some(Reason::Crashed);
         }
-        if origin.node != round.me && self.quarantine.is_origin_blocked(&origin.node) {
-            return Some(Reason::OriginBlocked);
-        }
-        // An entry that was just signed locally is lost in a crash, so it cannot cause a second one.
-        if !round.batch.is_just_signed {
-            self.crash_marker.begin(hash);
-        }
-        None
+        let origin = decoded.origin.node;
+        (origin != round.me && self.quarantine.is_origin_blocked(&origin)).then_some(Reason::OriginBlocked)
     }
 
     /// Applies the changes of the round's last entry, or quarantines the whole entry if `skip_reason` is set.
-    fn project_changes(&mut self, round: &mut Round<'_>, skip_reason: Option<Reason>) -> Result<()> {
+    fn project_changes(
+        &mut self,
+        round: &mut Round<'_>,
+        skip_reason: Option<Reason>,
+        creates: Vec<PreparedCreate>,
+    ) -> Result<()> {
         let entry_index = round.entries.len() - 1;
         let header = round.entries[entry_index].entry.header;
         if self.views.is_past_end(&round.entries[entry_index]) {
@@ -462,14 +471,16 @@ impl Projector {
             round.quarantine(&decoded, WHOLE_ENTRY, reason);
             return Ok(());
         }
+        let mut creates = creates.into_iter().peekable();
         for index in 0..header.change_count {
+            let prepared = creates.next_if(|create| create.index == index);
             let at = (round.entries[entry_index].stored, header.seq, index);
             self.current_change = Some(at);
             if round.skipped.contains(&at) {
                 let decoded = round.entries[entry_index].clone();
                 round.quarantine(&decoded, index, Reason::Panicked);
             } else {
-                self.project_change(round, entry_index, index)?;
+                self.project_change(round, entry_index, index, prepared)?;
             }
         }
         Ok(())

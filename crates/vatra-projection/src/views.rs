@@ -8,7 +8,6 @@ mod standing;
 mod stream_rows;
 pub mod tombstones;
 
-use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -18,7 +17,7 @@ use vatra_model::draft::StoredPart;
 use vatra_model::erasure::{ChangeRef, Statement};
 use vatra_model::fork::stray_log;
 use vatra_model::limits::STRAYS_MAX;
-use vatra_model::pack::Packer;
+use vatra_model::pack::with_packer;
 use vatra_model::part::PartRef;
 use vatra_model::view::{AlertView, PartView, Summary, View};
 use vatra_model::{Change, ChangeId, Entry, EntryHash, LogId, Position, RecordId, RecordKind, Seq, WallMs};
@@ -43,8 +42,6 @@ pub use stream_rows::{all_positions, event_kind, event_type, has_position, is_re
 
 /// Capacity of the decoded-entry cache. Adjacent stream rows usually refer to the same entry.
 const ENTRY_CACHE_CAPACITY: usize = 8;
-/// Maximum number of packers pooled for reuse.
-const PACKER_POOL_CAPACITY: usize = 8;
 
 /// Flag in [`vatra_store::IdRow::flags`]`[0]`: the record has a document row.
 pub const FLAG_EDITED: u8 = 1;
@@ -54,18 +51,12 @@ pub const FLAG_PENDING: u8 = 2;
 const NO_KEY: &str =
     "the record is sealed to a key that this node does not have; add the key with `vatra node key add`";
 
-thread_local! {
-    /// Decompresses sealed changes on demand.
-    static UNPACKER: RefCell<Packer> = RefCell::default();
-}
-
 /// Reads records and events from the store. Shared by all readers of a node.
 pub struct Views {
     /// The store reader.
     pub reader: Reader,
     /// The origin of each log.
     pub origins: Arc<Origins>,
-    packers: Mutex<Vec<Packer>>,
     entries: Mutex<VecDeque<Arc<DecodedEntry>>>,
     items: Mutex<ItemCache>,
     may_have_tombstones: AtomicBool,
@@ -114,14 +105,7 @@ pub struct DecodedEntry {
 impl Views {
     /// Creates a `Views` over `reader`.
     pub fn new(reader: Reader, origins: Arc<Origins>) -> Views {
-        Views {
-            reader,
-            origins,
-            packers: Mutex::default(),
-            entries: Mutex::default(),
-            items: Mutex::default(),
-            may_have_tombstones: true.into(),
-        }
+        Views { reader, origins, entries: Mutex::default(), items: Mutex::default(), may_have_tombstones: true.into() }
     }
 
     /// Loads the CRDT state of `record`, or returns `None` if the record is unknown.
@@ -279,13 +263,7 @@ impl Views {
             return Ok(cached);
         }
         let bytes = snapshot.entry(log, seq)?.with_context(|| format!("entry {seq} of log {log} is missing"))?;
-        let mut packer = self.packers.lock().pop().unwrap_or_default();
-        let entry = unpack_entry(&mut packer, &bytes);
-        let mut packers = self.packers.lock();
-        if packers.len() < PACKER_POOL_CAPACITY {
-            packers.push(packer);
-        }
-        drop(packers);
+        let entry = with_packer(|packer| unpack_entry(packer, &bytes));
         let entry = entry.with_context(|| format!("failed to decode entry {seq} of log {log}"))?;
         let log_id = entry.header.log;
         let origin = self.origins.get(&log_id).with_context(|| format!("log {log_id} has no descriptor"))?;
@@ -483,7 +461,7 @@ impl DecodedEntry {
             return Err(ProjectionError::corrupt("a key announcement contains no change to a record"));
         }
         let key = self.key().context(NO_KEY)?;
-        match UNPACKER.with_borrow_mut(|packer| key.open(packer, bytes)) {
+        match with_packer(|packer| key.open(packer, bytes)) {
             Err(OpenError::Newer) => Ok(Change::Unknown { kind: 0 }),
             plain => Ok(Change::decode(&plain.context("failed to decrypt a sealed change")?)?
                 .with_audience(key.readers().audience())),
@@ -497,7 +475,7 @@ impl DecodedEntry {
             return Change::token_name(bytes).map(str::to_owned);
         }
         let key = self.key()?;
-        Change::token_name(&UNPACKER.with_borrow_mut(|packer| key.open(packer, bytes)).ok()?).map(str::to_owned)
+        Change::token_name(&with_packer(|packer| key.open(packer, bytes)).ok()?).map(str::to_owned)
     }
 
     /// Returns the reference by which statements identify change `index`.

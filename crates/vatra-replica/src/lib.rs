@@ -130,6 +130,7 @@ mod link;
 mod memory_usage;
 mod rng;
 mod status;
+mod workers;
 
 pub use broadcast::UNSOLICITED;
 pub use gossip::Cost;
@@ -141,3 +142,4 @@ pub use replica::{Replica, ReplicaConfig, Restored};
 pub use rng::SeededRng;
 pub use status::{LinkStatus, LogStatus, MemberLag, NodeStatus, Reach, ReplicaStatus};
 pub use trust::{CheckedBeacon, CheckedLog, Trust};
+pub use workers::Workers;

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use vatra_model::certificate::SignedCertificate;
 use vatra_model::charter::AdmitError;
 use vatra_model::entry::EntryError;
+use vatra_model::limits::FRAME_INFLATED_BYTES_MAX;
 use vatra_model::wire::{EntriesFrame, LogDescriptor, Run};
 use vatra_model::{CheckedEntry, Entry, LogId, NodeKey, Seq};
 
@@ -115,6 +116,7 @@ impl ReceivedDescriptors {
             let log = self.add_descriptor(trust, descriptor, &mut received)?;
             self.recent.insert(log);
         }
+        let mut budget_bytes = FRAME_INFLATED_BYTES_MAX;
         for run in frame.runs {
             if let Some(unverified) = self.unverified.remove(&run.log) {
                 self.add_descriptor(trust, unverified, &mut received)?;
@@ -125,7 +127,7 @@ impl ReceivedDescriptors {
             let log = self.logs.get(&run.log).ok_or(Reject::UndescribedLog(run.log))?;
             let id = run.log;
             let reject = |(seq, source): (Seq, EntryError)| Reject::Entry { log: id, seq: seq.0, source };
-            received.entries.extend(run.check(&log.public).map_err(reject)?);
+            received.entries.extend(run.check(&log.public, &mut budget_bytes).map_err(reject)?);
         }
         Ok(received)
     }

@@ -5,9 +5,11 @@ use std::sync::Arc;
 use vatra_model::change::LogOpen;
 use vatra_model::charter::MemberRole;
 use vatra_model::limits::{CHANGE_BYTES_MAX, ENTRY_BYTES_MAX, ENTRY_CHANGES_MAX};
+use vatra_model::pack::with_packer;
 use vatra_model::{Change, Class, KeyRef, LogId, MonoMs, Seq};
 use vatra_seal::{ContentKey, PLAIN_BYTES_MAX, Readers};
 
+use crate::Workers;
 use crate::input::{Effect, Event, IncarnationReason, Now};
 use crate::log::InsertOutcome;
 use crate::replica::Replica;
@@ -111,6 +113,11 @@ impl Replica {
         self.writes.outbox.waiting.push(PendingPublication { token, class, readers, changes });
     }
 
+    /// Sets the threads that seal large batches of local changes. By default, they are sealed on the calling thread.
+    pub fn set_workers(&mut self, workers: Workers) {
+        self.identity.sealer.workers = workers;
+    }
+
     /// Returns the number of local changes that are waiting to be signed.
     #[must_use]
     pub fn unsigned_count(&self) -> usize {
@@ -141,13 +148,20 @@ impl Replica {
             self.writes.outbox.reject_all(effects);
             return Vec::new();
         }
-        let mut waiting = Vec::new();
-        for mut call in std::mem::take(&mut self.writes.outbox.waiting) {
+        let (mut waiting, mut sealed_changes) = (Vec::new(), 0);
+        for call in std::mem::take(&mut self.writes.outbox.waiting) {
             // Seal only now, when the incarnation and therefore the log are final.
             let key = call.readers.as_ref().map(|readers| self.key_for(now, readers));
-            key.iter().for_each(|key| self.identity.sealer.seal(key, &mut call.changes));
+            sealed_changes += if key.is_some() { call.changes.len() } else { 0 };
             waiting.push((key, call));
         }
+        let workers = self.identity.sealer.workers.for_changes(sealed_changes);
+        let mut waiting = workers.map(waiting, |(key, mut call)| {
+            if let Some(key) = &key {
+                call.changes = workers.map(call.changes, |change| with_packer(|packer| key.seal(packer, &change)));
+            }
+            (key, call)
+        });
         waiting.sort_by_key(|(key, call)| (call.class, key.as_ref().map(|key| key.reference().announced)));
         let signed = waiting.iter().map(|(_, waiting)| SignedPublication {
             token: waiting.token,

@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use vatra_model::pack::Packer;
 use vatra_model::{LogId, Seq};
 use vatra_seal::{ContentKey, Readers};
+
+use crate::Workers;
 
 /// Maximum number of content keys kept for writing. Readers whose key was evicted get a new one.
 const KEYS_MAX: usize = if cfg!(test) { 4 } else { 1024 };
@@ -14,13 +15,13 @@ const KEYS_MAX: usize = if cfg!(test) { 4 } else { 1024 };
 pub(crate) struct Sealer {
     seed: [u8; 32],
     keys: BTreeMap<Readers, Arc<ContentKey>>,
-    /// The compressor. It is large, so it is allocated on the first sealed change.
-    packer: Option<Packer>,
+    /// The threads that compress and encrypt large batches of changes.
+    pub(crate) workers: Workers,
 }
 
 impl Sealer {
     pub(crate) fn new(seed: [u8; 32]) -> Sealer {
-        Sealer { seed, keys: BTreeMap::new(), packer: None }
+        Sealer { seed, keys: BTreeMap::new(), workers: Workers::default() }
     }
 
     pub(crate) fn key_for(&self, readers: &Readers) -> Option<Arc<ContentKey>> {
@@ -36,13 +37,6 @@ impl Sealer {
         let key = Arc::new(ContentKey::derive(&self.seed, log, seq, readers.clone()));
         self.keys.insert(readers.clone(), key.clone());
         key
-    }
-
-    /// Encrypts `changes` in place.
-    pub(crate) fn seal(&mut self, key: &ContentKey, changes: &mut [Vec<u8>]) {
-        for change in changes {
-            *change = key.seal(self.packer.get_or_insert_default(), change);
-        }
     }
 
     /// Drops all keys. Required whenever their announcements may no longer be in this node's current log.

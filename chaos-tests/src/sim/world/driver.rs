@@ -354,7 +354,7 @@ impl World {
                 let waiting = self.nodes[index].serving.get(&(to, lane)).and_then(|frames| frames.front());
                 let Some(frame) = waiting.cloned() else { break };
                 let sent = match frame {
-                    ResponseFrame::Entries { request, entries } => {
+                    ResponseFrame::Entries { request, entries, .. } => {
                         self.send_entries(index, to, Some(request), lane, &Vec::from_iter(&entries))
                     }
                     ResponseFrame::Done { request, more } => {

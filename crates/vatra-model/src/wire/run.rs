@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bincode::{Decode, Encode};
 
 use crate::class::Class;
-use crate::entry::{CheckedEntry, Entry, EntryDraft, EntryError, EntryHeader, KeyRef, Slot};
+use crate::entry::{CheckedEntry, CompressedChanges, Entry, EntryDraft, EntryError, EntryHeader, KeyRef, Slot};
 use crate::ids::{EntryHash, Incarnation, LogId, Realm, Seq};
 use crate::keys::{Public, SignatureBytes};
 use crate::time::Hlc;
@@ -69,6 +69,18 @@ pub enum WireSlot {
     Present(Arc<[u8]>),
     /// The hash of an erased change.
     Erased([u8; 32]),
+    /// The number of changes in a large entry, and all of them in compressed form. It must be the entry's only slot.
+    Compressed(u16, CompressedChanges),
+}
+
+impl EntriesFrame {
+    /// Replaces the changes of `entry` with `compressed`, which must be their compressed form.
+    pub fn use_compressed(&mut self, entry: &Entry, compressed: &CompressedChanges) {
+        let entries = self.runs.iter_mut().filter(|run| run.log == entry.header.log).flat_map(|run| &mut run.entries);
+        for sent in entries.filter(|sent| sent.signature == entry.signature) {
+            sent.changes = vec![WireSlot::Compressed(entry.header.change_count, compressed.clone())];
+        }
+    }
 }
 
 impl Run {
@@ -95,9 +107,11 @@ impl Run {
 
     /// Reconstructs the entries and verifies the origin's signature on each.
     ///
+    /// Compressed changes may expand to `budget_bytes` in total, and their size is subtracted from it.
+    ///
     /// # Errors
     /// Returns the sequence number of the first invalid entry, and the reason.
-    pub fn check(self, origin: &Public) -> Result<Vec<Arc<CheckedEntry>>, (Seq, EntryError)> {
+    pub fn check(self, origin: &Public, budget_bytes: &mut usize) -> Result<Vec<Arc<CheckedEntry>>, (Seq, EntryError)> {
         let mut position = RunPosition { log: self.log, seq: Seq(self.first), prev: self.prev };
         let mut entries: Vec<Arc<CheckedEntry>> = Vec::with_capacity(self.entries.len());
         for run_entry in self.entries {
@@ -105,8 +119,8 @@ impl Run {
                 position = position.after(last.hash()).map_err(|source| (position.seq, source))?;
             }
             let reject = |source: EntryError| (position.seq, source);
-            let entry = run_entry.rebuild(position).and_then(|entry| entry.check_header(origin)).map_err(reject)?;
-            entries.push(Arc::new(entry));
+            let (entry, compressed) = run_entry.rebuild(position, budget_bytes).map_err(reject)?;
+            entries.push(Arc::new(entry.check_header(origin).map_err(reject)?.decoded_from(compressed)));
         }
         if !entries.is_empty() {
             position.seq.next().ok_or((position.seq, EntryError::Length))?;
@@ -147,19 +161,27 @@ impl RunEntry {
         }
     }
 
-    fn rebuild(self, RunPosition { log, seq, prev }: RunPosition) -> Result<Entry, EntryError> {
+    fn rebuild(
+        self,
+        RunPosition { log, seq, prev }: RunPosition,
+        budget_bytes: &mut usize,
+    ) -> Result<(Entry, Option<CompressedChanges>), EntryError> {
         let class = Class::from_u8(self.class).ok_or(EntryError::Class(self.class))?;
         let slot = |slot| match slot {
-            WireSlot::Present(bytes) => Slot::Present(bytes),
-            WireSlot::Erased(hash) => Slot::Erased(hash),
+            WireSlot::Present(bytes) => Ok(Slot::Present(bytes)),
+            WireSlot::Erased(hash) => Ok(Slot::Erased(hash)),
+            WireSlot::Compressed(..) => Err(EntryError::Compression),
         };
-        let changes: Vec<Slot> = self.changes.into_iter().map(slot).collect();
+        let (changes, compressed) = match &self.changes[..] {
+            [WireSlot::Compressed(count, value)] => (value.decode_changes(*count, budget_bytes)?, Some(value.clone())),
+            _ => (self.changes.into_iter().map(slot).collect::<Result<_, _>>()?, None),
+        };
         let (realm, key) = self.sealed.map_or((Realm::OPS, None), |(realm, key)| (realm, Some(key)));
         let (hlc, expires_hours) = (Hlc(self.hlc), self.expires_hours);
         let draft = EntryDraft { realm, log, seq, prev, hlc, class, expires_hours, key };
         let header = draft.header_for(&changes);
         let header = EntryHeader { changes_len: self.changes_len.unwrap_or(header.changes_len), ..header };
-        Ok(Entry { header, signature: self.signature, changes })
+        Ok((Entry { header, signature: self.signature, changes }, compressed))
     }
 }
 
@@ -230,10 +252,44 @@ mod tests {
         let entries = chain(&[vec![b"first".to_vec()], vec![b"second".to_vec(), b"third".to_vec()]]);
         let run = Run::of(&entries.iter().collect::<Vec<_>>()).expect("two entries");
         for case in 0..=10 {
-            let result = tampered(&run, case).check(&key);
+            let result = tampered(&run, case).check(&key, &mut 0);
             assert!(result.is_err(), "tampering case {case}: {result:?}");
         }
-        assert!(run.check(&key).is_ok());
+        assert!(run.check(&key, &mut 0).is_ok());
+    }
+
+    #[test]
+    fn compressed_changes_are_verified_bounded_and_kept() {
+        let key = Public::new(&Secret::from_seed(&[1; 32]).node_key().0).expect("valid key");
+        let entries = chain(&[vec![vec![1; 20_000], b"secret".to_vec()], vec![vec![2; 20_000], b"secret".to_vec()]]);
+        let (encoded, mut packer) = (entries[0].encode_changes(), crate::pack::Packer::new());
+        let check = |compressed: &CompressedChanges, mut budget_bytes: usize| {
+            let mut frame = EntriesFrame { request: None, logs: vec![], runs: vec![Run::from_first(&entries[0])] };
+            frame.use_compressed(&entries[0], compressed);
+            let run: Run = codec::decode(&codec::encode(&frame.runs[0]), "a run").expect("valid encoding");
+            run.check(&key, &mut budget_bytes).map(|mut entries| entries.remove(0)).map_err(|(_, error)| error)
+        };
+        // Append an empty skippable frame (RFC 8878, section 3.1.2), so that this form differs from our own.
+        let foreign = [&packer.pack(&encoded)[..], &[0x50, 0x2a, 0x4d, 0x18, 0, 0, 0, 0]].concat();
+        let compressed = CompressedChanges::from_packed(&foreign).expect("large and compressible");
+        let received = check(&compressed, encoded.len()).expect("valid entry");
+        assert_eq!((received.entry(), received.compressed_changes()), (&entries[0], Some(&compressed)));
+        assert_eq!(check(&compressed, encoded.len() - 1), Err(EntryError::Compression));
+        let other = CompressedChanges::of(&entries[1]).expect("large and compressible");
+        assert!(matches!(check(&other, usize::MAX), Err(EntryError::Verify(_))));
+        assert_eq!(
+            CompressedChanges::from_packed(&[foreign, encoded].concat()),
+            None,
+            "padding must not evade the quota"
+        );
+
+        let erased = received.without(|index| index == 1);
+        let stored = packer.unpack(erased.compressed_changes().expect("still large").as_bytes(), usize::MAX);
+        assert_eq!(
+            stored,
+            Ok(erased.entry().encode_changes()),
+            "the erased change must not survive in compressed form"
+        );
     }
 
     #[test]
@@ -247,14 +303,17 @@ mod tests {
             let draft = EntryDraft { realm, log, seq: Seq(5), prev, hlc: Hlc(1), class, expires_hours: 0, key };
             Run::from_first(Entry::sign(&draft, vec![vec![1]], &secret).expect("small").entry())
         };
-        assert!(run(exercise, Some(1)).check(&public).is_ok() && run(exercise, Some(5)).check(&public).is_ok());
-        assert!(run(exercise, None).check(&public).is_err(), "an exercise entry must be sealed");
+        assert!(
+            run(exercise, Some(1)).check(&public, &mut 0).is_ok()
+                && run(exercise, Some(5)).check(&public, &mut 0).is_ok()
+        );
+        assert!(run(exercise, None).check(&public, &mut 0).is_err(), "an exercise entry must be sealed");
         for announced in [0, 6] {
-            assert_eq!(run(Realm::OPS, Some(announced)).check(&public), Err((Seq(5), EntryError::Key)));
+            assert_eq!(run(Realm::OPS, Some(announced)).check(&public, &mut 0), Err((Seq(5), EntryError::Key)));
         }
         let mut moved = run(exercise, Some(1));
         moved.entries[0].sealed = Some((Realm::OPS, KeyRef { id, announced: Seq(1) }));
-        assert!(moved.check(&public).is_err(), "an exercise entry must not verify as a real one");
+        assert!(moved.check(&public, &mut 0).is_err(), "an exercise entry must not verify as a real one");
     }
 
     proptest! {
@@ -267,7 +326,7 @@ mod tests {
             let bytes = codec::encode(&run);
             let run: Run = codec::decode(&bytes, "a run").expect("valid encoding");
             let key = Public::new(&Secret::from_seed(&[1; 32]).node_key().0).expect("valid key");
-            let rebuilt = run.check(&key).expect("valid signatures");
+            let rebuilt = run.check(&key, &mut 0).expect("valid signatures");
             let rebuilt: Vec<&Entry> = rebuilt.iter().map(|entry| entry.entry()).collect();
             prop_assert_eq!(rebuilt, entries[from..].iter().collect::<Vec<_>>());
         }

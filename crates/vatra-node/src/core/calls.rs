@@ -28,6 +28,8 @@ pub(super) struct Calls {
     pub(super) readers: ReadersCache,
     /// Records changed in this round. Further operations on them are deferred, so that they see the committed result.
     touched: BTreeSet<RecordId>,
+    /// The snapshot that the calls of a round share. It is released before the round commits.
+    pub(super) snapshot: Option<Snapshot>,
     deferred: Vec<(u64, usize, LocalOp)>,
     completed: Vec<(u64, Vec<LocalResult>)>,
 }
@@ -138,13 +140,14 @@ impl NodeCore {
         if ops.is_empty() {
             return;
         }
-        let snapshot = self.projector.views.reader.snapshot();
+        let snapshot = self.calls.snapshot.take().map_or_else(|| self.projector.views.reader.snapshot(), Ok);
         for (call, index, op) in ops {
             match &snapshot {
                 Ok(snapshot) => self.begin_op(now, snapshot, call, index, op, effects),
                 Err(error) => self.calls.set_result(call, index, Err(self.read_error(error))),
             }
         }
+        self.calls.snapshot = snapshot.ok();
     }
 
     /// Emits the completed calls. Called once every publication of this round has been stored or rejected.

@@ -2,11 +2,12 @@
 //!
 //! The caller owns the link. The daemon's egress threads and the simulator both use [`serve`].
 
+use vatra_model::entry::CompressedChanges;
 use vatra_model::pack::Packer;
 use vatra_model::wire::{FRAME_ENTRIES_BYTES, Want, WantClasses};
 use vatra_model::{Class, Entry, EntryHash, EntryHeader, LogId, Seq};
 use vatra_projection::ProjectionError;
-use vatra_projection::entry_codec::{unpack_entry, unpack_header};
+use vatra_projection::entry_codec::{compressed_changes, unpack_entry, unpack_header};
 use vatra_projection::strays::stray_bytes;
 use vatra_store::{PAGE_ROWS_MAX, PageLimits, ReadError, Reader};
 use vatra_transport::SendError;
@@ -25,6 +26,8 @@ pub enum ResponseFrame {
         request: u32,
         /// At least one entry. Several together are at most [`FRAME_ENTRIES_BYTES`] large.
         entries: Vec<Entry>,
+        /// For each entry, its changes as they are stored, if they need not be compressed again.
+        compressed: Vec<Option<CompressedChanges>>,
     },
     /// The end of the response.
     Done {
@@ -122,11 +125,12 @@ impl<F: FnMut(&mut Packer, ResponseFrame) -> Result<bool, SendError>> Response<'
                     if frame.is_full_with(&entry, FRAME_ENTRIES_BYTES) {
                         break;
                     }
-                    frame.add(entry);
+                    frame.add(entry, &bytes);
                 }
                 taken += 1;
             }
-            if !frame.entries.is_empty() && !self.send(ResponseFrame::Entries { request, entries: frame.entries })? {
+            let PendingFrame { entries, compressed, .. } = frame;
+            if !entries.is_empty() && !self.send(ResponseFrame::Entries { request, entries, compressed })? {
                 return Ok(Some(items));
             }
             items.drain(..taken);
@@ -161,7 +165,7 @@ impl<F: FnMut(&mut Packer, ResponseFrame) -> Result<bool, SendError>> Response<'
                         break 'pages;
                     }
                 }
-                frame.add(entry);
+                frame.add(entry, &row.bytes);
             }
             match page.last.and_then(Seq::next) {
                 Some(after) if page.has_more && scanned < URGENT_SCAN_MAX => next = after,
@@ -185,9 +189,9 @@ impl<F: FnMut(&mut Packer, ResponseFrame) -> Result<bool, SendError>> Response<'
 
     /// Sends and empties `frame`, and advances `remaining` past it. Returns `false` if the frame is declined.
     fn flush(&mut self, remaining: &mut Want, frame: &mut PendingFrame) -> Result<bool, ServeError> {
-        let PendingFrame { entries, bytes } = std::mem::take(frame);
+        let PendingFrame { entries, compressed, bytes } = std::mem::take(frame);
         let Some(last) = entries.last().map(|entry| entry.header.seq.0) else { return Ok(true) };
-        let is_sent = self.send(ResponseFrame::Entries { request: remaining.request, entries })?;
+        let is_sent = self.send(ResponseFrame::Entries { request: remaining.request, entries, compressed })?;
         if is_sent {
             remaining.budget = remaining.budget.saturating_sub(u32::try_from(bytes).unwrap_or(u32::MAX));
             remaining.from = last + 1;
@@ -200,6 +204,7 @@ impl<F: FnMut(&mut Packer, ResponseFrame) -> Result<bool, SendError>> Response<'
 #[derive(Default)]
 struct PendingFrame {
     entries: Vec<Entry>,
+    compressed: Vec<Option<CompressedChanges>>,
     bytes: usize,
 }
 
@@ -208,7 +213,8 @@ impl PendingFrame {
         !self.entries.is_empty() && self.bytes + estimated_size(&entry.header) > bytes_max
     }
 
-    fn add(&mut self, entry: Entry) {
+    fn add(&mut self, entry: Entry, row: &[u8]) {
+        self.compressed.push(compressed_changes(row));
         self.bytes += estimated_size(&entry.header);
         self.entries.push(entry);
     }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use vatra_model::pack::Packer;
 use vatra_model::wire::{FRAME_ENTRIES_BYTES, Message};
-use vatra_model::{CheckedEntry, Entry, NodeKey};
+use vatra_model::{CheckedEntry, NodeKey};
 use vatra_projection::origins::Origins;
 use vatra_store::Reader;
 use vatra_transport::{Lane, Mesh, SendError};
@@ -50,8 +50,8 @@ impl Egress {
     /// Queues one frame of a response. Returns `false` if the peer's queue is full.
     fn send(&self, packer: &mut Packer, peer: NodeKey, lane: Lane, frame: ResponseFrame) -> Result<bool, SendError> {
         let result = match frame {
-            ResponseFrame::Entries { request, entries } => {
-                let entries: Vec<&Entry> = entries.iter().collect();
+            ResponseFrame::Entries { request, entries, compressed } => {
+                let entries = Vec::from_iter(entries.iter().zip(compressed.iter().map(Option::as_ref)));
                 let mut sender = Sender { mesh: &self.mesh, packer, origins: &self.origins, compress_harder: true };
                 let result = self.links.send_entries(&mut sender, peer, lane, Some(request), &entries, &mut None);
                 result.inspect(|()| _ = self.metrics.served.inc_by(entries.len() as u64))

@@ -6,7 +6,7 @@
 //!
 //! Invalid frames are counted and dropped, and are logged at most once per second per peer.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -16,9 +16,9 @@ use vatra_model::certificate::NodeCertificate;
 use vatra_model::codec;
 use vatra_model::limits::FRAME_INFLATED_BYTES_MAX;
 use vatra_model::pack::Packer;
-use vatra_model::wire::Message;
+use vatra_model::wire::{Message, SignedBeacon};
 use vatra_model::{Change, CheckedEntry, NodeKey};
-use vatra_replica::{Input, ReceivedDescriptors, Reject, Trust, UNSOLICITED};
+use vatra_replica::{CheckedBeacon, Input, ReceivedDescriptors, Reject, Trust, UNSOLICITED};
 use vatra_site::Site;
 use vatra_transport::{Frame, Frames, Lane, LinkId};
 
@@ -47,6 +47,9 @@ const DESCRIPTOR_LANES_MAX: usize = 512;
 /// Maximum number of responses per link whose origin is tracked. Beyond this, the link's records are cleared, and its
 /// `Done` messages may overtake their entries.
 const RESPONSES_MAX: usize = 512;
+/// Maximum number of verified beacons that are cached, and the maximum size of each in bytes.
+const CACHED_BEACONS_MAX: usize = 128;
+const CACHED_BEACON_BYTES_MAX: usize = 16 * 1024;
 
 /// State of one ingest thread.
 pub(crate) struct Ingest {
@@ -63,6 +66,8 @@ pub(crate) struct Ingest {
     pub(crate) response_origins: BTreeMap<(LinkId, u32), NodeKey>,
     /// The site and this node's certificate. Set only for the control lane, which carries site messages.
     pub(crate) site: Option<(Arc<Site>, NodeCertificate)>,
+    /// The beacons that were verified last, newest first.
+    pub(crate) recent_beacons: VecDeque<CheckedBeacon>,
 }
 
 impl Ingest {
@@ -86,6 +91,7 @@ impl Ingest {
             last_logged,
             response_origins,
             site: None,
+            recent_beacons: VecDeque::new(),
         }
     }
 
@@ -200,7 +206,7 @@ impl Ingest {
                 items
             }
             Message::Beacon(signed) => {
-                let beacon = trust.check_beacon(signed)?;
+                let beacon = self.check_beacon(&trust, signed)?;
                 let input = |beacon| Input::Beacon { peer: node, beacon: Box::new(beacon) };
                 beacon.map(|beacon| (Weight::small(Source::of(node)), input(beacon))).into_iter().collect()
             }
@@ -222,6 +228,20 @@ impl Ingest {
                 vec![(Weight::small(Source::of(origin.unwrap_or(node))), input)]
             }
         })
+    }
+
+    /// Verifies a beacon, unless it is a copy of a recent one. Beacons are flooded, so most links deliver each of them.
+    fn check_beacon(&mut self, trust: &Trust, signed: SignedBeacon) -> Result<Option<CheckedBeacon>, Reject> {
+        // The replica checks again that the current charter admits the beacon's node.
+        if let Some(known) = self.recent_beacons.iter().find(|known| known.signed == signed) {
+            return Ok(Some(known.clone()));
+        }
+        let checked = trust.check_beacon(signed)?;
+        if let Some(checked) = checked.as_ref().filter(|checked| checked.signed.body.len() <= CACHED_BEACON_BYTES_MAX) {
+            self.recent_beacons.truncate(CACHED_BEACONS_MAX - 1);
+            self.recent_beacons.push_front(checked.clone());
+        }
+        Ok(checked)
     }
 
     fn report_rejection(&mut self, node: NodeKey, reject: &Reject) {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use vatra_model::codec;
+use vatra_model::entry::CompressedChanges;
 use vatra_model::pack::Packer;
 use vatra_model::wire::{EntriesFrame, Message};
 use vatra_model::{Entry, NodeKey, WallMs};
@@ -128,7 +129,7 @@ impl Links {
         }
     }
 
-    /// Queues entries for a peer on a lane. `last` caches the encoded frame when the same entries are sent to several
+    /// Queues entries, each with its compressed changes if it has any, for a peer on a lane. `last` caches the encoded frame when the same entries are sent to several
     /// peers.
     pub(crate) fn send_entries(
         &self,
@@ -136,12 +137,16 @@ impl Links {
         peer: NodeKey,
         lane: Lane,
         request: Option<u32>,
-        entries: &[&Entry],
+        entries: &[(&Entry, Option<&CompressedChanges>)],
         last: &mut Option<EncodedFrame>,
     ) -> Result<(), SendError> {
         let lanes = self.links.lock().get(&peer).cloned().ok_or(SendError::NoLink)?;
         let mut descriptors = lanes.sent_descriptors[lane.index()].lock();
-        let frame = descriptors.frame(request, entries.iter().copied(), |log| sender.origins.descriptor(log));
+        let mut frame =
+            descriptors.frame(request, entries.iter().map(|(entry, _)| *entry), |log| sender.origins.descriptor(log));
+        for (entry, compressed) in entries.iter().filter_map(|(entry, compressed)| Some((entry, (*compressed)?))) {
+            frame.use_compressed(entry, compressed);
+        }
         let reusable = last.as_ref().filter(|last| last.frame.logs == frame.logs && last.frame.request == request);
         let bytes = match reusable {
             Some(last) => last.bytes.clone(),

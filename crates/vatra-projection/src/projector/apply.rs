@@ -1,10 +1,10 @@
 //! Application of a single change to its record, and emission of the resulting events.
 
-use vatra_model::view::View;
 use vatra_model::{Change, Position, RecordId};
 use vatra_record::{ApplyOutcome, MissingDependency, Record, view_of_create};
 use vatra_store::IdRow;
 
+use super::preparation::PreparedCreate;
 use super::record_state::RecordState;
 use super::round::{EventPayload, Round, created_type, edited_type, increment_count, record_of, updated_type};
 use super::{Projector, inject_faults};
@@ -15,13 +15,27 @@ use crate::pending::{PendingChange, section_of};
 use crate::quarantine::Reason;
 
 impl Projector {
-    pub(super) fn project_change(&mut self, round: &mut Round<'_>, entry_index: usize, index: u16) -> Result<()> {
+    pub(super) fn project_change(
+        &mut self,
+        round: &mut Round<'_>,
+        entry_index: usize,
+        index: u16,
+        prepared: Option<PreparedCreate>,
+    ) -> Result<()> {
         let decoded = round.entries[entry_index].clone();
         if decoded.is_dropped(index) || decoded.statement(index).is_some() {
             return Ok(());
         }
         if round.is_hidden(&decoded, index) {
             return round.mark_grace_period(&decoded, index, true);
+        }
+        if let Some(create) = prepared.filter(|create| round.is_unaffected(create)) {
+            round.out.commit.index.extend(create.follow_up.map(|copy| (copy.key(), Some(Vec::new()))));
+            let set_view = |state: &mut RecordState, round: &mut Round<'_>| {
+                state.set_rendered_view(round, create.record, create.view)
+            };
+            create_record(round, entry_index, index, create.record, set_view);
+            return Ok(());
         }
         let Ok(change) = decoded.change(index) else {
             // The entry is still stored and relayed. Every node that decodes the change quarantines it.
@@ -66,7 +80,7 @@ impl Projector {
         {
             let authored = round.entries[entry_index].authored(index, change);
             if let Some(view) = view_of_create(record, authored.id, authored.author, authored.hlc, create) {
-                create_record(round, entry_index, index, record, &view);
+                create_record(round, entry_index, index, record, |state, round| state.set_view(round, record, &view));
                 return Ok(());
             }
         }
@@ -152,7 +166,7 @@ impl Projector {
         let was_visible = state.digest_item.is_some();
         let payload = state.set_view(round, record_id, &view);
         let event_type = match (was_visible, change) {
-            (false, _) => created_type(&view),
+            (false, _) => created_type(view.kind()),
             (true, Some(change)) => edited_type(change, &view),
             (true, None) => updated_type(&view),
         };
@@ -167,7 +181,7 @@ impl Projector {
             if state.id.created == Position(0) {
                 state.id.created = position;
             }
-            increment_count(&mut round.out.state, &view, 1);
+            increment_count(&mut round.out.state, view.kind());
         }
         state.emit_unblocked(round, record_id, &view, EventPayload { before: None, ..payload }, unblocked);
         Ok(())
@@ -175,12 +189,19 @@ impl Projector {
 }
 
 /// Emits the create of a new record and adds the record to the round.
-fn create_record(round: &mut Round<'_>, entry_index: usize, index: u16, record: RecordId, view: &View) {
+fn create_record(
+    round: &mut Round<'_>,
+    entry_index: usize,
+    index: u16,
+    record: RecordId,
+    set_view: impl FnOnce(&mut RecordState, &mut Round<'_>) -> EventPayload,
+) {
     let mut state = RecordState::new(IdRow { created: Position(0), latest: Position(0), flags: [0; 8] }, None);
-    let payload = state.set_view(round, record, view);
+    let payload = set_view(&mut state, round);
+    let kind = payload.now.expect("a new record is visible").record_kind;
     let decoded = round.entries[entry_index].clone();
-    let position = round.emit(&decoded, index, record, created_type(view), payload);
-    increment_count(&mut round.out.state, view, 1);
+    let position = round.emit(&decoded, index, record, created_type(kind), payload);
+    increment_count(&mut round.out.state, kind);
     (state.id.created, state.id.latest) = (position, position);
     (state.fresh, state.is_changed) = (Some((entry_index, index)), true);
     round.records.insert(record, state);

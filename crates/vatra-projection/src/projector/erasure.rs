@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
+use vatra_model::entry::CompressedChanges;
 use vatra_model::erasure::ErasureLedger;
 use vatra_model::schema::enums::AlertStatus;
 use vatra_model::view::View;
@@ -268,7 +269,7 @@ impl Projector {
                 work.round.out.commit.entries.push(EntryRow {
                     log: decoded.stored,
                     seq,
-                    bytes: pack_entry(&mut self.packer, &entry),
+                    bytes: pack_entry(&entry, CompressedChanges::of(&entry).as_ref()),
                 });
             }
         }
@@ -454,7 +455,7 @@ impl RebuiltRecord {
         }
         if let Some(view) = &view {
             let payload = state.set_view(round, record, view);
-            increment_count(&mut round.out.state, view, 1);
+            increment_count(&mut round.out.state, view.kind());
             if let Some((row, entry)) = latest.filter(|_| state.digest_item != self.digest_item) {
                 let before = self.before.as_ref().map(|before| expiry::summary(before, round.watermark));
                 let before = before.filter(|before| Some(*before) != payload.now);

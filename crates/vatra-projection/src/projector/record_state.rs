@@ -7,6 +7,7 @@ use vatra_model::{Position, RecordId};
 use vatra_record::{MissingDependency, Record};
 use vatra_store::IdRow;
 
+use super::preparation::RenderedView;
 use super::round::{EventPayload, Round, edited_type, updated_type};
 use super::{Projector, Reason};
 use crate::Result;
@@ -127,29 +128,30 @@ impl RecordState {
         let view = with_tombstone.as_ref().unwrap_or(view);
         let with_charter = round.with_charter(view);
         let view = with_charter.as_ref().unwrap_or(view);
-        if let Some(item) = self.digest_item.take() {
+        self.set_rendered_view(round, record, RenderedView::of(view, round.watermark))
+    }
+
+    /// Performs [`RecordState::set_view`] for a view that already reflects any tombstone and the charter.
+    pub(super) fn set_rendered_view(
+        &mut self,
+        round: &mut Round<'_>,
+        record: RecordId,
+        view: RenderedView,
+    ) -> EventPayload {
+        if let Some(item) = self.digest_item.replace(view.digest_item) {
             round.digest.remove(&item);
         }
-        if let View::Part(part) = view {
-            round.parts.insert(part.alert, record);
-        }
-        let bytes = view.canonical_bytes();
-        let item = view.digest_item_of(&bytes);
-        if view.as_alert().is_some_and(|alert| alert.needs_recount) {
-            round.recounts.insert(record);
-        }
-        if view.audience().is_some() || self.record.is_some() {
+        round.digest.add(&view.digest_item);
+        round.parts.extend(view.part_of.map(|alert| (alert, record)));
+        round.recounts.extend(view.needs_recount.then_some(record));
+        if view.summary.is_sealed || self.record.is_some() {
             // The size of a compressed sealed change or of an edit does not reflect the size of the event's view.
-            round.bytes += bytes.len();
+            round.bytes += view.json.len();
         }
-        round.digest.add(&item);
-        self.digest_item = Some(item);
-        let visible = (expiry::summary(view, round.watermark), Expiry::of(view));
-        let (before, expiry) = self.visible.replace(visible).unzip();
-        round.update_expiry(expiry.flatten(), visible.1);
-        let now = visible.0;
-        let before = before.filter(|before| *before != now);
-        EventPayload { now: Some(now), before, retracted: None, view: expiry::with_expired_flag(bytes, &now) }
+        let (before, expiry) = self.visible.replace((view.summary, view.expiry)).unzip();
+        round.update_expiry(expiry.flatten(), view.expiry);
+        let before = before.filter(|before| *before != view.summary);
+        EventPayload { now: Some(view.summary), before, retracted: None, view: view.json }
     }
 
     /// Assigns stream positions to the unblocked changes and emits their events.

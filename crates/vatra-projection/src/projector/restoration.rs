@@ -142,7 +142,7 @@ impl Projector {
         if header.is_announcement() || header.key.is_some_and(|key| self.views.origins.keys.get(key.id).is_none()) {
             return Ok(());
         }
-        let skip_reason = self.begin_entry(round, &entry.origin, entry.hash);
+        let skip_reason = self.begin_entry(round, &entry);
         round.bytes += header.changes_len as usize;
         round.entries.push(entry);
         self.restore_changes(round, skip_reason)
@@ -153,7 +153,7 @@ impl Projector {
     /// A subscriber that discards duplicate event IDs ignores the repeated events, but not the notice.
     pub(super) fn restore_changes(&mut self, round: &mut Round<'_>, skip_reason: Option<Reason>) -> Result<()> {
         let count = round.out.events.len();
-        self.project_changes(round, skip_reason)?;
+        self.project_changes(round, skip_reason, Vec::new())?;
         let latest = BTreeMap::from_iter(round.out.events[count..].iter().map(|event| (event.record, event.clone())));
         for event in latest.into_values() {
             let row = round.out.commit.stream.iter().rfind(|row| row.position == event.position).copied();

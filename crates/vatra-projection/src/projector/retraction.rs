@@ -295,7 +295,7 @@ impl Projector {
                 affected.extend(record_of(&change, &decoded));
             }
         } else if scan.raised_from.is_some_and(|earlier| !earlier.covers(seq, decoded.hash)) {
-            let skip_reason = self.begin_entry(round, &decoded.origin, decoded.hash);
+            let skip_reason = self.begin_entry(round, &decoded);
             round.entries.push(decoded);
             self.restore_changes(round, skip_reason)?;
         }
@@ -364,7 +364,7 @@ impl Projector {
             decrement_count(&mut round.out.state, kind);
         }
         if let (false, Some(view)) = (was_visible, &view) {
-            increment_count(&mut round.out.state, view, 1);
+            increment_count(&mut round.out.state, view.kind());
         }
         match payload.now {
             Some(now) => round.out.list_updates.push((record, state.id.latest, now)),

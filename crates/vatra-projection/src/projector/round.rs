@@ -292,11 +292,11 @@ pub(super) fn record_of(change: &Change, decoded: &DecodedEntry) -> Option<Recor
     }
 }
 
-pub(super) fn created_type(view: &View) -> EventType {
-    match view {
-        View::Alert(_) => EventType::AlertCreated,
-        View::Part(_) => EventType::AlertUpdated,
-        View::Contact(_) => EventType::ContactCreated,
+pub(super) fn created_type(kind: RecordKind) -> EventType {
+    match kind {
+        RecordKind::Alert => EventType::AlertCreated,
+        RecordKind::Part => EventType::AlertUpdated,
+        RecordKind::Contact => EventType::ContactCreated,
     }
 }
 
@@ -334,10 +334,11 @@ pub(super) fn decrement_count(state: &mut StateRow, kind: RecordKind) {
     *counter = counter.saturating_sub(1);
 }
 
-pub(super) fn increment_count(state: &mut StateRow, view: &View, more: u64) {
-    match view {
-        View::Alert(_) => state.alerts += more,
-        View::Contact(_) => state.contacts += more,
-        View::Part(_) => {}
+/// Increments the count of visible records of `kind`.
+pub(super) fn increment_count(state: &mut StateRow, kind: RecordKind) {
+    match kind {
+        RecordKind::Alert => state.alerts += 1,
+        RecordKind::Contact => state.contacts += 1,
+        RecordKind::Part => {}
     }
 }

@@ -301,9 +301,9 @@ impl Projector {
             // The key is queued again when an unreadable entry is repaired.
             let Some(entry) = self.readable_entry(round, stored, Seq(seq))? else { continue };
             round.out.commit.index.push((row, None));
-            let skip_reason = self.begin_entry(round, &entry.origin, entry.hash);
+            let skip_reason = self.begin_entry(round, &entry);
             round.entries.push(entry);
-            self.project_changes(round, skip_reason)?;
+            self.project_changes(round, skip_reason, Vec::new())?;
         }
         round.out.commit.index.extend((!has_more).then(|| ([OPENING, &id.0].concat(), None)));
         round.out.unsealed.opening.insert(id, has_more.then_some(after));

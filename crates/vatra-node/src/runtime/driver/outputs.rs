@@ -9,7 +9,7 @@ use vatra_model::draft::ResponseDraft;
 use vatra_model::erasure::Statement;
 use vatra_model::schema::enums::Tlp;
 use vatra_model::wire::{Message, REJECT_REASON_BYTES_MAX};
-use vatra_model::{CheckedEntry, Class, Entry, NodeKey};
+use vatra_model::{CheckedEntry, Class, NodeKey};
 use vatra_projection::incarnations;
 use vatra_replica::{Batch, Event, Input};
 use vatra_stream::{EventType, StoredEvent};
@@ -163,7 +163,7 @@ impl Driver {
     fn push(&mut self, peers: &[NodeKey], class: Class, entries: &[Arc<CheckedEntry>]) {
         let shared = self.shared.clone();
         for frame in frames_of(entries) {
-            let frame: Vec<&Entry> = frame.iter().map(|entry| entry.entry()).collect();
+            let frame = Vec::from_iter(frame.iter().map(|entry| (entry.entry(), entry.compressed_changes())));
             let mut last = None;
             for peer in peers {
                 let (mesh, origins) = (&self.mesh, &*shared.views.origins);

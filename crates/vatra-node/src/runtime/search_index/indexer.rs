@@ -40,6 +40,8 @@ const ROWS_PER_LOCK: usize = 16_384;
 const BUSY_ROWS_PER_SECOND: f64 = 500.0;
 /// Pause after a batch while the node is busy, and after a purge, as a multiple of its duration.
 const PAUSE_FACTOR: u32 = 40;
+/// Maximum time for which indexing does not start while the node is busy.
+const DEFERRAL_MAX: Duration = Duration::from_secs(60);
 /// Maximum duration of one pause.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 
@@ -153,7 +155,17 @@ impl Indexer {
             // A search may ask for a commit that the driver has not announced yet, so always wait a moment.
             search.changed.wait_for(&mut state, Duration::from_millis(1));
             let is_idle = |state: &mut super::State| !state.is_urgent() && state.indexed_to.is_some();
-            search.changed.wait_while_for(&mut state, is_idle, POLL_INTERVAL);
+            // Leave the CPU and memory to an import or catch-up for as long as no search needs the index.
+            let (began, mut seen) = (Instant::now(), *shared.durable.borrow());
+            while search.changed.wait_while_for(&mut state, is_idle, POLL_INTERVAL).timed_out() {
+                let before = std::mem::replace(&mut seen, *shared.durable.borrow());
+                let is_busy =
+                    seen.0.saturating_sub(before.0) as f64 > BUSY_ROWS_PER_SECOND * POLL_INTERVAL.as_secs_f64();
+                if !is_busy || state.is_stale || began.elapsed() >= DEFERRAL_MAX {
+                    break;
+                }
+                shared.metrics.search_backlog.set(seen.0.saturating_sub(indexes.read_to.0).cast_signed());
+            }
         }
         Ok(())
     }
