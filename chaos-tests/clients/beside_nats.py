@@ -11,13 +11,14 @@ setting, which acknowledges without an fsync. Vatra has no such setting.
 import argparse
 import atexit
 import concurrent.futures
+import functools
 import http.client
 import json
-import os
 import pathlib
 import socket
 import statistics
 import subprocess
+import sys
 import tempfile
 import threading
 import time
@@ -31,20 +32,21 @@ BULK_REQUEST = 5_000
 NATS_WINDOW = 500
 
 
-def alert(number, severity="severe"):
+def alert(number, severity="severe", **fields):
     """Returns an alert of about 700 bytes of JSON. The text varies with `number`."""
     words = " ".join(f"{word}-{number * 7919 % (word + 97)}" for word in range(120))
     return json.dumps({"title": title(number), "severity": severity, "kind": "outage", "sectors": ["energy"],
-                       "tlp": "green", "body": words[:540]}).encode()
+                       "tlp": "green", "body": words[:540]} | fields).encode()
 
 
 def title(number):
     return f"Abnormal traffic at substation {number}"
 
 
-def alert_batches(numbers, size):
+@functools.lru_cache(maxsize=8)
+def alert_batches(numbers, size, **fields):
     """Returns JSON alerts for a bulk import in batches of `size`. One alert in a hundred is severe."""
-    texts = [alert(number, "minor" if number % 100 else "severe") for number in numbers]
+    texts = [alert(number, "minor" if number % 100 else "severe", **fields) for number in numbers]
     return [texts[first:first + size] for first in range(0, len(texts), size)]
 
 
@@ -64,12 +66,12 @@ def free_ports(count):
     raise SystemExit("no free port range found")
 
 
-def until(description, condition):
-    deadline = time.monotonic() + WAIT_SECONDS
+def until(description, condition, seconds=WAIT_SECONDS, interval=0.02):
+    deadline = time.monotonic() + seconds
     while not condition():
         if time.monotonic() > deadline:
-            raise SystemExit(f"timed out after {WAIT_SECONDS} s waiting for: {description}")
-        time.sleep(0.02)
+            raise SystemExit(f"timed out after {seconds} s waiting for: {description}")
+        time.sleep(interval)
 
 
 def run(*command):
@@ -84,8 +86,8 @@ def kill(process):
 
 
 def cpu_seconds(process):
-    times = pathlib.Path(f"/proc/{process.pid}/stat").read_text().rsplit(")", 1)[1].split()[11:13]
-    return sum(map(int, times)) / os.sysconf("SC_CLK_TCK")
+    # Linux encodes the CPU clock of a process in this way. It is more precise than the ticks in /proc.
+    return time.clock_gettime(~process.pid << 3 | 2)
 
 
 def peak_bytes(process):
@@ -124,14 +126,17 @@ class HttpClient:
 
 
 class Vatra:
-    def __init__(self, binary, home):
-        self.port = free_ports(2 * len(SITES))
-        subprocess.run([binary, "lab", "new", "--members", ",".join(SITES), "--dir", f"{home}/lab",
+    def __init__(self, binary, home, sites=SITES):
+        self.binary, self.sites, self.port = binary, sites, free_ports(2 * len(sites))
+        subprocess.run([binary, "lab", "new", "--members", ",".join(sites), "--dir", f"{home}/lab",
                         "--base-port", str(self.port)], check=True, stdout=subprocess.DEVNULL,
                        stderr=subprocess.DEVNULL)
-        self.nodes = [f"{home}/lab/{site.lower()}-1" for site in SITES]
-        self.processes = [run(binary, "node", "run", "--dir", node) for node in self.nodes]
-        self.publisher = [self.connect(index) for index in range(len(SITES))][0]
+        self.nodes = [f"{home}/lab/{site.lower()}-1" for site in sites]
+        self.processes = [self.start(index) for index in range(len(sites))]
+        self.clients = [self.connect(index) for index in range(len(sites))]
+
+    def start(self, index):
+        return run(self.binary, "node", "run", "--dir", self.nodes[index])
 
     def token(self, index):
         return pathlib.Path(self.nodes[index], "admin.token").read_text().strip()
@@ -146,17 +151,21 @@ class Vatra:
             except OSError:
                 return False
             members = client.request("GET", "/api/v1/status")["members"]
-            return sum(member["reachability"] == "linked" for member in members) == len(SITES) - 1
+            # A large mesh does not link every pair of nodes.
+            accepted = ["linked"] if len(self.sites) <= len(SITES) else ["linked", "relayed"]
+            # Builds before version 0.1.0 call the field "standing".
+            states = [member.get("reachability") or member["standing"] for member in members]
+            return sum(state in accepted for state in states) == len(self.sites) - 1
 
         until("all nodes are linked", is_up)
         return client
 
     def publish(self, text):
-        self.publisher.request("POST", "/api/v1/alerts", text)
+        self.clients[0].request("POST", "/api/v1/alerts", text)
 
-    def prepare_bulk(self, index, numbers):
+    def prepare_bulk(self, index, numbers, **fields):
         """Returns a function that imports the given alerts at site `index`."""
-        bodies = [b"\n".join(group) for group in alert_batches(numbers, BULK_REQUEST)]
+        bodies = [b"\n".join(group) for group in alert_batches(numbers, BULK_REQUEST, **fields)]
         headers = {"Authorization": f"Bearer {self.token(index)}", "Content-Type": "application/x-ndjson"}
 
         def send():
@@ -214,7 +223,7 @@ class NatsClient:
 
 
 class Nats:
-    def __init__(self, binary, home, sync="always"):
+    def __init__(self, binary, home, sync):
         self.port = free_ports(len(SITES) + 1)
         hub = f"127.0.0.1:{self.port + len(SITES)}"
         self.processes = []
@@ -331,9 +340,9 @@ def measure(system, alerts):
     }
 
 
-def measure_bulk(system, alerts):
+def measure_bulk(system, alerts, **fields):
     sites = range(len(SITES))
-    senders = [system.prepare_bulk(index, range(index, alerts, len(SITES))) for index in sites]
+    senders = [system.prepare_bulk(index, range(index, alerts, len(SITES)), **fields) for index in sites]
     begin = time.perf_counter()
     with concurrent.futures.ThreadPoolExecutor(len(SITES)) as threads:
         for sent in [threads.submit(send) for send in senders]:
@@ -345,25 +354,36 @@ def measure_bulk(system, alerts):
     }
 
 
-def compare(title, runs, starts, measure):
-    """Measures NATS and Vatra alternately, with fresh instances for each run, and prints the medians."""
-    results = {name: [] for name in starts}
+def on_fresh(start, measure):
+    """Returns a function that applies `measure` to a new system, which `start` creates in a temporary directory."""
+
+    def run_once():
+        with tempfile.TemporaryDirectory() as home:
+            system = start(home)
+            figures = measure(system)
+            for process in system.processes:
+                kill(process)
+            return figures
+
+    return run_once
+
+
+def compare(title, runs, measurements):
+    """Runs two named measurements alternately. Prints their medians, and the ratio of the second to the first."""
+    results = {name: [] for name in measurements}
     for run in range(1, runs + 1):
-        for name, start in starts.items():
-            print(f"run {run} of {runs}: {name}", flush=True)
-            with tempfile.TemporaryDirectory() as home:
-                system = start(home)
-                results[name].append(measure(system))
-                for process in system.processes:
-                    kill(process)
+        for name, measure in measurements.items():
+            print(f"run {run} of {runs}: {name}", file=sys.stderr, flush=True)
+            results[name].append(measure())
+    first, second = results
     print(f"\nMedians of {runs} runs, {title}")
-    print(f"{'':48}{'NATS':>7}{'Vatra':>11}{'ratio':>12}   range of ratios")
-    for figure in results["Vatra"][0]:
-        nats, ours = ([run[figure] for run in results[name]] for name in ("NATS", "Vatra"))
-        ratios = [one / other for one, other in zip(ours, nats)]
-        (label, unit), nats, ours = figure, statistics.median(nats), statistics.median(ours)
-        print(f"{label:48}{nats:7.2f} {unit:3}{ours:7.2f} {unit:3}{ours / nats:7.2f}x   {min(ratios):.2f} to {max(ratios):.2f}")
-    print()
+    print(f"{'':48}{first:>7}{second:>11}{'ratio':>12}   range of ratios")
+    for figure in results[second][0]:
+        theirs, ours = ([run[figure] for run in results[name]] for name in (first, second))
+        ratios = [one / other for one, other in zip(ours, theirs)]
+        (label, unit), theirs, ours = figure, statistics.median(theirs), statistics.median(ours)
+        print(f"{label:48}{theirs:7.2f} {unit:3}{ours:7.2f} {unit:3}{ours / theirs:7.2f}x   {min(ratios):.2f} to {max(ratios):.2f}")
+    print(flush=True)
 
 
 def main():
@@ -374,14 +394,17 @@ def main():
     parser.add_argument("--alerts", type=int, default=1_000, help="alerts per latency run; 0 skips the latency benchmark")
     parser.add_argument("--bulk", type=int, default=100_000, help="alerts per bulk import; 0 skips the bulk benchmark")
     args = parser.parse_args()
-    vatra = {"Vatra": lambda home: Vatra(args.vatra, home)}
+
+    def both(measure, sync):
+        return {"NATS": on_fresh(lambda home: Nats(args.nats, home, sync), measure),
+                "Vatra": on_fresh(lambda home: Vatra(args.vatra, home), measure)}
+
     if args.alerts:
         compare(f"{PER_SECOND} alerts/s of 700 bytes, each durable before it is acknowledged", args.runs,
-                {"NATS": lambda home: Nats(args.nats, home)} | vatra, lambda system: measure(system, args.alerts))
+                both(lambda system: measure(system, args.alerts), sync="always"))
     if args.bulk:
         compare(f"{args.bulk:,} alerts in bulk, NATS without fsync", args.runs,
-                {"NATS": lambda home: Nats(args.nats, home, sync="2m")} | vatra,
-                lambda system: measure_bulk(system, args.bulk))
+                both(lambda system: measure_bulk(system, args.bulk), sync="2m"))
 
 
 if __name__ == "__main__":
