@@ -462,6 +462,12 @@ impl CheckedEntry {
         self.compressed.0.get_or_init(|| CompressedChanges::of(&self.entry)).as_ref()
     }
 
+    /// Discards the compressed form in which the changes arrived. The signature does not cover that form, so it must not be
+    /// stored or relayed unless it came from the origin.
+    pub fn discard_compressed_changes(&mut self) {
+        self.compressed = CompressionCache::default();
+    }
+
     /// Attaches the value from which the changes were decoded, if any.
     pub(crate) fn decoded_from(self, compressed: Option<CompressedChanges>) -> CheckedEntry {
         CheckedEntry {

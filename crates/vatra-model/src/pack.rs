@@ -156,6 +156,11 @@ pub fn unpacked_len(packed: &[u8]) -> Option<usize> {
     }
 }
 
+/// Returns whether a packed value consists of exactly one zstd frame without a dictionary.
+pub(crate) fn is_single_frame(packed: &[u8]) -> bool {
+    packed.strip_prefix(&[ZSTD]).is_some_and(|rest| zstd::zstd_safe::find_frame_compressed_size(rest) == Ok(rest.len()))
+}
+
 impl std::fmt::Debug for Packer {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Packer")

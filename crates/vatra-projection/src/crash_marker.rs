@@ -30,6 +30,11 @@ pub trait CrashMarker: Send + Sync {
         usize::MAX
     }
 
+    /// Returns whether several entries may be decoded at once. A crash meanwhile cannot be attributed to one of them.
+    fn may_decode_in_parallel(&self) -> bool {
+        true
+    }
+
     /// Clears the crash scores of entries that have been committed.
     fn mark_stored(&mut self, _entries: &[EntryHash]) {}
 

@@ -39,7 +39,7 @@ pub enum OpenError {
 /// An HMAC key for deriving nonces and an AEAD key for encryption.
 pub(crate) struct Cipher {
     nonces: hmac::Key,
-    aead: LessSafeKey,
+    aead_key: Zeroizing<[u8; 32]>,
 }
 
 impl Cipher {
@@ -49,17 +49,19 @@ impl Cipher {
         Hkdf::<Sha256>::new(Some(salt), secret)
             .expand(info.as_bytes(), &mut *keys)
             .expect("64 bytes is a valid HKDF output length");
-        Cipher {
-            nonces: keyed(&keys[..32]),
-            aead: LessSafeKey::new(UnboundKey::new(&CHACHA20_POLY1305, &keys[32..]).expect("the key is 32 bytes long")),
-        }
+        Cipher { nonces: keyed(&keys[..32]), aead_key: Zeroizing::new(*keys.last_chunk().expect("there are 64 bytes")) }
+    }
+
+    /// Returns a temporary AEAD key, because ring does not zeroise its keys.
+    fn aead(&self) -> LessSafeKey {
+        LessSafeKey::new(UnboundKey::new(&CHACHA20_POLY1305, &*self.aead_key).expect("the key is 32 bytes long"))
     }
 
     pub(crate) fn seal(&self, plain: &[u8]) -> Vec<u8> {
         let nonce: [u8; NONCE_BYTES] = *self.mac(plain).first_chunk().expect("the MAC is longer than the nonce");
         let mut sealed = [&[FORMAT_VERSION][..], &nonce, plain, &[0; TAG_BYTES]].concat();
         let (text, tag) = sealed[1 + NONCE_BYTES..].split_at_mut(plain.len());
-        let result = self.aead.seal_in_place_separate_tag(
+        let result = self.aead().seal_in_place_separate_tag(
             Nonce::assume_unique_for_key(nonce),
             Aad::from([FORMAT_VERSION]),
             text,
@@ -76,7 +78,7 @@ impl Cipher {
         }
         let mut plain = msg.to_vec();
         let result =
-            self.aead.open_in_place(Nonce::assume_unique_for_key(*nonce), Aad::from([FORMAT_VERSION]), &mut plain);
+            self.aead().open_in_place(Nonce::assume_unique_for_key(*nonce), Aad::from([FORMAT_VERSION]), &mut plain);
         let len = result.map_err(|_| OpenError::Unreadable)?.len();
         plain.truncate(len);
         // Accept only the synthetic nonce, so that each plaintext has exactly one valid ciphertext.

@@ -27,7 +27,7 @@ impl CompressedChanges {
         CompressedChanges::from_packed(&with_packer(|packer| packer.pack(&entry.encode_changes())))
     }
 
-    /// Copies a packed value. Returns `None` unless it declares large content and is shorter than that content.
+    /// Copies a packed value. Returns `None` unless it is one zstd frame that is shorter than its large content.
     #[must_use]
     pub fn from_packed(packed: &[u8]) -> Option<CompressedChanges> {
         content_len(packed).map(|_| CompressedChanges(packed.into()))
@@ -50,10 +50,10 @@ impl CompressedChanges {
 
 /// Returns the declared size of the content, if it is valid for [`CompressedChanges`].
 ///
-/// The quota counts the content, so a value that a relay has padded must never be the longer of the two.
+/// The quota counts the content, so the compressed form must be the shorter of the two, and must not be padded.
 fn content_len(packed: &[u8]) -> Option<usize> {
     let valid = SMALL_CHANGES_BYTES_MAX.max(packed.len()) + 1..=ENCODED_CHANGES_BYTES_MAX;
-    pack::unpacked_len(packed).filter(|len| valid.contains(len))
+    pack::unpacked_len(packed).filter(|len| valid.contains(len) && pack::is_single_frame(packed))
 }
 
 /// A lazily computed [`CompressedChanges`]. All values are equal, because the compressed form is not part of an entry.

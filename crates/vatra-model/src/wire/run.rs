@@ -269,19 +269,15 @@ mod tests {
             let run: Run = codec::decode(&codec::encode(&frame.runs[0]), "a run").expect("valid encoding");
             run.check(&key, &mut budget_bytes).map(|mut entries| entries.remove(0)).map_err(|(_, error)| error)
         };
-        // Append an empty skippable frame (RFC 8878, section 3.1.2), so that this form differs from our own.
-        let foreign = [&packer.pack(&encoded)[..], &[0x50, 0x2a, 0x4d, 0x18, 0, 0, 0, 0]].concat();
+        let foreign = [&[1], &zstd::bulk::compress(&encoded, -5).expect("valid level")[..]].concat();
         let compressed = CompressedChanges::from_packed(&foreign).expect("large and compressible");
         let received = check(&compressed, encoded.len()).expect("valid entry");
         assert_eq!((received.entry(), received.compressed_changes()), (&entries[0], Some(&compressed)));
         assert_eq!(check(&compressed, encoded.len() - 1), Err(EntryError::Compression));
         let other = CompressedChanges::of(&entries[1]).expect("large and compressible");
         assert!(matches!(check(&other, usize::MAX), Err(EntryError::Verify(_))));
-        assert_eq!(
-            CompressedChanges::from_packed(&[foreign, encoded].concat()),
-            None,
-            "padding must not evade the quota"
-        );
+        let skippable_frame = [0x50, 0x2a, 0x4d, 0x18, 0, 0, 0, 0];
+        assert_eq!(CompressedChanges::from_packed(&[&foreign[..], &skippable_frame].concat()), None);
 
         let erased = received.without(|index| index == 1);
         let stored = packer.unpack(erased.compressed_changes().expect("still large").as_bytes(), usize::MAX);

@@ -97,6 +97,8 @@ pub(crate) struct CrashMarkerFile {
     unattributed_crashes: u8,
     /// Number of entries that must still be committed one at a time.
     isolated_remaining: usize,
+    /// Whether the previous process aborted.
+    follows_abort: bool,
 }
 
 impl Default for CrashMarkerFile {
@@ -110,6 +112,7 @@ impl Default for CrashMarkerFile {
             suspects: BTreeMap::new(),
             unattributed_crashes: 0,
             isolated_remaining: 0,
+            follows_abort: false,
         }
     }
 }
@@ -130,7 +133,7 @@ impl CrashMarkerFile {
             tracing::warn!(file = %path.display(), %error, "failed to read the crash marker");
             CrashMarkerFile::default()
         });
-        (crash_marker.path, crash_marker.boot) = (path.to_owned(), boot);
+        (crash_marker.path, crash_marker.boot, crash_marker.follows_abort) = (path.to_owned(), boot, has_aborted);
         crash_marker.reset();
         crash_marker
     }
@@ -196,6 +199,10 @@ impl CrashMarker for CrashMarkerFile {
 
     fn chunk_entries_max(&self) -> usize {
         if self.isolated_remaining > 0 { 1 } else { usize::MAX }
+    }
+
+    fn may_decode_in_parallel(&self) -> bool {
+        !self.follows_abort
     }
 
     fn mark_stored(&mut self, entries: &[EntryHash]) {

@@ -180,6 +180,10 @@ impl Ingest {
                 }
                 let descriptors = self.descriptors.entry((link, lane)).or_default();
                 let mut received = descriptors.verify(&trust, frame)?;
+                let is_relayed = |entry: &&mut Arc<CheckedEntry>| descriptors.origin(&entry.header().log) != Some(node);
+                for entry in received.entries.iter_mut().filter(is_relayed) {
+                    Arc::make_mut(entry).discard_compressed_changes();
+                }
                 // Rate-limit only entries that this node did not request: pushes and unsolicited transfers.
                 if received.request.is_none_or(|request| request == UNSOLICITED) {
                     let (before, now) = (received.entries.len(), Instant::now());

@@ -106,7 +106,7 @@ impl Projector {
             let indexes = self.preparable_changes(round, &decoded);
             window.push((checked, decoded, indexes));
         }
-        // A crash in this stage counts against the entry, or makes the next process prepare one entry at a time.
+        // A crash in this stage counts against the entry, or makes the next process decode entries sequentially.
         let first = window.iter().find(|(_, _, indexes)| !indexes.is_empty());
         if let Some((_, first, _)) = first.filter(|_| !round.batch.is_just_signed) {
             self.crash_marker.begin(first.hash);
@@ -134,7 +134,8 @@ impl Projector {
     /// Returns the indexes of the changes that are worth decoding and may be decoded.
     fn preparable_changes(&self, round: &Round<'_>, decoded: &DecodedEntry) -> Vec<u16> {
         let header = &decoded.entry.header;
-        if self.skip_reason(round, decoded).is_some()
+        if !self.crash_marker.may_decode_in_parallel()
+            || self.skip_reason(round, decoded).is_some()
             || self.views.is_past_end(decoded)
             || (decoded.is_sealed() && decoded.key().is_none())
             // The charter may change the views of a member that has left.

@@ -9,6 +9,7 @@ use proptest::prelude::*;
 use super::journal::JournaledEngine;
 use super::redb_engine::RedbEngine;
 use super::*;
+use crate::recent::put_checksummed;
 
 const CACHE_BYTES: usize = 8 * 1024 * 1024;
 
@@ -71,18 +72,12 @@ fn batch_updates_and_appends_many_rows() {
     with_each_engine(|open| {
         let temp = tempfile::tempdir().unwrap();
         let (engine, mut expected) = (open(temp.path()), BTreeMap::new());
-        for (round, numbers) in [0..500_u16, 499..2_000, 1_900..2_005].into_iter().enumerate() {
+        for (round, numbers) in [0..500_u16, 500..2_000, 1_999..2_100].into_iter().enumerate() {
             let mut batch = Batch::new();
-            for number in numbers {
-                let (key, value) = (number.to_be_bytes().to_vec(), vec![round as u8; 80]);
-                if number % 7 == round as u16 {
-                    batch.delete(Space::Stream, &key);
-                    expected.remove(&key);
-                } else {
-                    batch.put(Space::Stream, &key, &value);
-                    expected.insert(key, value);
-                }
-            }
+            numbers.for_each(|number| {
+                put_checksummed(&mut batch, Space::Stream, &number.to_be_bytes(), &[round as u8; 80])
+            });
+            expected.extend(batch.sorted().iter().map(|op| (op.key.to_vec(), op.value.unwrap().to_vec())));
             engine.commit(&batch).unwrap();
         }
         let stored = rows(&*engine.snapshot().unwrap(), Space::Stream, KeyRange::ALL, Direction::Forward);

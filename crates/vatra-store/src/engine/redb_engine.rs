@@ -26,6 +26,7 @@ use redb::{
     Database, Durability, ReadOnlyTable, ReadTransaction, ReadableTable, ReadableTableMetadata, TableDefinition,
 };
 
+use crate::corruption::verify_checksum;
 use crate::engine::circuit_breaker::CircuitBreaker;
 use crate::engine::fault::{catch_engine_panic, from_io, from_panic, reason};
 use crate::engine::memory::bound;
@@ -260,30 +261,37 @@ fn write(database: &Database, batch: &Batch) -> Result<(), CommitFailure> {
     let mut before = Vec::with_capacity(ops.len());
     for run in ops.chunk_by(|a, b| a.space == b.space) {
         let mut table = transaction.open_table(table(run[0].space)).map_err(|error| early(error.into()))?;
-        let last = table.last().map_err(|error| early(error.into()))?.map(|(key, _)| key.value().to_vec());
-        let (updates, appends) = run.split_at(run.partition_point(|op| Some(op.key) <= last.as_deref()));
-        for op in updates {
+        // Only the stream is always written at its end.
+        if run[0].space == Space::Stream && try_append(&mut table, run).map_err(early)? {
+            before.extend(run.iter().map(|_| None));
+            continue;
+        }
+        for op in run {
             let old = match op.value {
                 Some(value) => table.insert(op.key, value),
                 None => table.remove(op.key),
             };
             before.push(old.map_err(|error| early(error.into()))?.map(|old| old.value().to_vec()));
         }
-        append(&mut table, appends).map_err(early)?;
-        before.extend(appends.iter().map(|_| None));
     }
     transaction.commit().map_err(|error| CommitFailure { error: classify(error), before: Some(before) })
 }
 
-/// Applies sorted operations whose keys all follow the last row. A cursor does that about three times as fast as `insert`.
-fn append(table: &mut redb::Table<'_, &[u8], &[u8]>, ops: &[OpRef<'_>]) -> Result<(), redb::Error> {
-    let puts = Vec::from_iter(ops.iter().filter_map(|op| Some((op.key, op.value?))));
-    if puts.len() < CURSOR_ROWS_MIN {
-        return puts.into_iter().try_for_each(|(key, value)| Ok(table.insert(key, value).map(drop)?));
+/// Appends `ops` with a cursor, which is about three times as fast as `insert`, if they are many sorted puts that all follow
+/// the last row. Returns whether it did.
+fn try_append(table: &mut redb::Table<'_, &[u8], &[u8]>, ops: &[OpRef<'_>]) -> Result<bool, redb::Error> {
+    if ops.len() < CURSOR_ROWS_MIN || ops.iter().any(|op| op.value.is_none()) {
+        return Ok(false);
+    }
+    // The cursor compares only with the last key. If that were corrupt, rows could land where lookups never find them.
+    let is_before = |key: &[u8], stored: &[u8]| key < ops[0].key && verify_checksum(ops[0].space, key, stored).is_ok();
+    if !table.last()?.is_none_or(|(key, stored)| is_before(key.value(), stored.value())) {
+        return Ok(false);
     }
     let mut cursor = table.upper_bound_mut(Bound::<&[u8]>::Unbounded)?;
-    puts.into_iter().try_for_each(|(key, value)| cursor.insert_before(key, value))?;
-    Ok(cursor.close()?)
+    ops.iter().try_for_each(|op| cursor.insert_before(op.key, op.value.unwrap_or_default()))?;
+    cursor.close()?;
+    Ok(true)
 }
 
 /// Returns the batch that undoes `batch`, given the previous values of its rows.

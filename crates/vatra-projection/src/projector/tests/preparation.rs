@@ -8,7 +8,7 @@ fn workers_do_not_change_result() {
     let mut changes = Vec::from_iter((0..2_500).map(|number| Change::Create(create(number))));
     // These changes cannot take effect as prepared: a repeated create, a create after an edit, and a panic.
     changes[1_030] = Change::Create(create(1_029));
-    changes[10] = response_edit(record_id(member(UA), &create(20)), "early");
+    changes[10] = title_edit(record_id(member(UA), &create(20)), vec![ChangeId([9; 16])], "early");
     changes[300] = Change::Create(Create { ops: vec![text("title", "panic in the projector, please")], ..create(300) });
     let entries = Vec::from_iter(changes.chunks(250).map(|changes| inline.entry(UA, changes)));
     parallel.heads = inline.heads.clone();

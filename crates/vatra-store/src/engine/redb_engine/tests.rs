@@ -484,3 +484,19 @@ fn bit_flips_and_truncation_cause_errors_not_panics() {
     }
     assert!(errors > 0, "some corruption must hit the engine's data structures");
 }
+
+#[test]
+fn cursor_is_not_used_after_corrupt_last_row() {
+    let database = Database::builder().create_with_backend(redb::backends::InMemoryBackend::new()).unwrap();
+    let transaction = database.begin_write().unwrap();
+    let mut table = transaction.open_table(table(Space::Stream)).unwrap();
+    let mut append = |first: u8, is_intact: bool| {
+        let mut batch = Batch::new();
+        (first..first + 20).for_each(|key| crate::recent::put_checksummed(&mut batch, Space::Stream, &[key], b"row"));
+        if !is_intact {
+            batch.put(Space::Stream, &[first + 19], b"row without a checksum");
+        }
+        try_append(&mut table, &batch.sorted()).unwrap()
+    };
+    assert_eq!([append(0, true), append(20, false), append(40, true)], [true, true, false]);
+}
