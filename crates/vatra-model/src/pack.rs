@@ -3,8 +3,6 @@
 //! A packed value is a tag byte followed by the data. Tag 0 is uncompressed, tag 1 is zstd (RFC 8878), and tag 2 is
 //! zstd with the `alert-1` dictionary, whose id appears in the zstd frame header.
 
-use std::cell::RefCell;
-
 use thiserror::Error;
 use zstd::bulk::{Compressor, Decompressor};
 
@@ -124,15 +122,14 @@ impl Packer {
     }
 }
 
-/// Calls `work` with this thread's packer.
-///
-/// # Panics
-/// Panics if `work` calls this function again.
-pub fn with_packer<T>(work: impl FnOnce(&mut Packer) -> T) -> T {
-    thread_local! {
-        static PACKER: RefCell<Packer> = RefCell::default();
-    }
-    PACKER.with_borrow_mut(work)
+/// Compresses a large value as one zstd frame without a dictionary. It needs no [`Packer`], whose contexts save little here.
+pub(crate) fn pack_frame(bytes: &[u8]) -> Option<Vec<u8>> {
+    zstd::bulk::compress(bytes, LEVEL_FAST).ok().map(|frame| prefixed(ZSTD, &frame))
+}
+
+/// Decompresses the output of [`pack_frame`], whose content must have exactly `len` bytes.
+pub(crate) fn unpack_frame(packed: &[u8], len: usize) -> Option<Vec<u8>> {
+    zstd::bulk::decompress(packed.strip_prefix(&[ZSTD])?, len).ok().filter(|bytes| bytes.len() == len)
 }
 
 /// Wraps `bytes` as an uncompressed packed value, which avoids the cost of compression.

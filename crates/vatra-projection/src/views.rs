@@ -8,6 +8,7 @@ mod standing;
 mod stream_rows;
 pub mod tombstones;
 
+use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -17,7 +18,7 @@ use vatra_model::draft::StoredPart;
 use vatra_model::erasure::{ChangeRef, Statement};
 use vatra_model::fork::stray_log;
 use vatra_model::limits::STRAYS_MAX;
-use vatra_model::pack::with_packer;
+use vatra_model::pack::Packer;
 use vatra_model::part::PartRef;
 use vatra_model::view::{AlertView, PartView, Summary, View};
 use vatra_model::{Change, ChangeId, Entry, EntryHash, LogId, Position, RecordId, RecordKind, Seq, WallMs};
@@ -50,6 +51,11 @@ pub const FLAG_PENDING: u8 = 2;
 
 const NO_KEY: &str =
     "the record is sealed to a key that this node does not have; add the key with `vatra node key add`";
+
+thread_local! {
+    /// Decompresses entries and sealed changes.
+    static UNPACKER: RefCell<Packer> = RefCell::default();
+}
 
 /// Reads records and events from the store. Shared by all readers of a node.
 pub struct Views {
@@ -263,7 +269,7 @@ impl Views {
             return Ok(cached);
         }
         let bytes = snapshot.entry(log, seq)?.with_context(|| format!("entry {seq} of log {log} is missing"))?;
-        let entry = with_packer(|packer| unpack_entry(packer, &bytes));
+        let entry = UNPACKER.with_borrow_mut(|packer| unpack_entry(packer, &bytes));
         let entry = entry.with_context(|| format!("failed to decode entry {seq} of log {log}"))?;
         let log_id = entry.header.log;
         let origin = self.origins.get(&log_id).with_context(|| format!("log {log_id} has no descriptor"))?;
@@ -461,7 +467,7 @@ impl DecodedEntry {
             return Err(ProjectionError::corrupt("a key announcement contains no change to a record"));
         }
         let key = self.key().context(NO_KEY)?;
-        match with_packer(|packer| key.open(packer, bytes)) {
+        match UNPACKER.with_borrow_mut(|packer| key.open(packer, bytes)) {
             Err(OpenError::Newer) => Ok(Change::Unknown { kind: 0 }),
             plain => Ok(Change::decode(&plain.context("failed to decrypt a sealed change")?)?
                 .with_audience(key.readers().audience())),
@@ -475,7 +481,7 @@ impl DecodedEntry {
             return Change::token_name(bytes).map(str::to_owned);
         }
         let key = self.key()?;
-        Change::token_name(&with_packer(|packer| key.open(packer, bytes)).ok()?).map(str::to_owned)
+        Change::token_name(&UNPACKER.with_borrow_mut(|packer| key.open(packer, bytes)).ok()?).map(str::to_owned)
     }
 
     /// Returns the reference by which statements identify change `index`.

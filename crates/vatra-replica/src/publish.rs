@@ -5,7 +5,6 @@ use std::sync::Arc;
 use vatra_model::change::LogOpen;
 use vatra_model::charter::MemberRole;
 use vatra_model::limits::{CHANGE_BYTES_MAX, ENTRY_BYTES_MAX, ENTRY_CHANGES_MAX};
-use vatra_model::pack::with_packer;
 use vatra_model::{Change, Class, KeyRef, LogId, MonoMs, Seq};
 use vatra_seal::{ContentKey, PLAIN_BYTES_MAX, Readers};
 
@@ -148,20 +147,14 @@ impl Replica {
             self.writes.outbox.reject_all(effects);
             return Vec::new();
         }
-        let (mut waiting, mut sealed_changes) = (Vec::new(), 0);
+        let mut waiting = Vec::new();
         for call in std::mem::take(&mut self.writes.outbox.waiting) {
             // Seal only now, when the incarnation and therefore the log are final.
-            let key = call.readers.as_ref().map(|readers| self.key_for(now, readers));
-            sealed_changes += if key.is_some() { call.changes.len() } else { 0 };
-            waiting.push((key, call));
+            waiting.push((call.readers.as_ref().map(|readers| self.key_for(now, readers)), call));
         }
-        let workers = self.identity.sealer.workers.for_changes(sealed_changes);
-        let mut waiting = workers.map(waiting, |(key, mut call)| {
-            if let Some(key) = &key {
-                call.changes = workers.map(call.changes, |change| with_packer(|packer| key.seal(packer, &change)));
-            }
-            (key, call)
-        });
+        let sealed = waiting.iter_mut().filter_map(|(key, call)| Some((key.as_deref()?, &mut call.changes)));
+        let sealed = sealed.flat_map(|(key, changes)| changes.iter_mut().map(move |change| (key, change)));
+        self.identity.sealer.seal(sealed.collect());
         waiting.sort_by_key(|(key, call)| (call.class, key.as_ref().map(|key| key.reference().announced)));
         let signed = waiting.iter().map(|(_, waiting)| SignedPublication {
             token: waiting.token,

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use vatra_model::pack::Packer;
 use vatra_model::{LogId, Seq};
 use vatra_seal::{ContentKey, Readers};
 
@@ -17,11 +18,13 @@ pub(crate) struct Sealer {
     keys: BTreeMap<Readers, Arc<ContentKey>>,
     /// The threads that compress and encrypt large batches of changes.
     pub(crate) workers: Workers,
+    /// One compressor per thread. They are large, so they are allocated on demand.
+    packers: Vec<Packer>,
 }
 
 impl Sealer {
     pub(crate) fn new(seed: [u8; 32]) -> Sealer {
-        Sealer { seed, keys: BTreeMap::new(), workers: Workers::default() }
+        Sealer { seed, keys: BTreeMap::new(), workers: Workers::default(), packers: Vec::new() }
     }
 
     pub(crate) fn key_for(&self, readers: &Readers) -> Option<Arc<ContentKey>> {
@@ -37,6 +40,19 @@ impl Sealer {
         let key = Arc::new(ContentKey::derive(&self.seed, log, seq, readers.clone()));
         self.keys.insert(readers.clone(), key.clone());
         key
+    }
+
+    /// Compresses and encrypts each change in place, with its key.
+    pub(crate) fn seal(&mut self, mut changes: Vec<(&ContentKey, &mut Vec<u8>)>) {
+        if changes.is_empty() {
+            return;
+        }
+        let workers = self.workers.for_changes(changes.len());
+        self.packers.resize_with(self.packers.len().max(workers.count()), Packer::new);
+        let share = changes.len().div_ceil(workers.count());
+        workers.map(changes.chunks_mut(share).zip(&mut self.packers).collect(), |(changes, packer)| {
+            changes.iter_mut().for_each(|(key, change)| **change = key.seal(packer, change));
+        });
     }
 
     /// Drops all keys. Required whenever their announcements may no longer be in this node's current log.

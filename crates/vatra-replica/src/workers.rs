@@ -31,6 +31,12 @@ impl Workers {
         Workers(self.0.clone().filter(|_| changes >= PARALLEL_CHANGES_MIN))
     }
 
+    /// Returns the number of threads that work at once, which is at least 1.
+    #[must_use]
+    pub fn count(&self) -> usize {
+        self.0.as_ref().map_or(1, |pool| pool.current_num_threads())
+    }
+
     /// Applies `function` to each item and returns the results in order. Calls may be nested.
     ///
     /// # Panics

@@ -6,14 +6,14 @@ use bincode::{Decode, Encode};
 
 use super::{Entry, EntryError, Slot};
 use crate::limits::{ENTRY_BYTES_MAX, ENTRY_CHANGES_MAX};
-use crate::pack::{self, with_packer};
+use crate::pack;
 
 /// Maximum size in bytes of an entry's encoded changes, including the length prefix or hash of each.
 pub const ENCODED_CHANGES_BYTES_MAX: usize = ENTRY_BYTES_MAX + ENTRY_CHANGES_MAX * 36;
 /// Maximum size in bytes of the encoded changes of a small entry. Small entries compress better together, in a frame.
 pub const SMALL_CHANGES_BYTES_MAX: usize = 16 * 1024;
 
-/// The output of [`Entry::encode_changes`] for a large entry, compressed with [`pack::Packer::pack`].
+/// The output of [`Entry::encode_changes`] for a large entry, as a [packed value](crate::pack).
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct CompressedChanges(Arc<[u8]>);
 
@@ -24,7 +24,7 @@ impl CompressedChanges {
         if entry.header.key.is_some() || entry.header.changes_len as usize <= SMALL_CHANGES_BYTES_MAX {
             return None;
         }
-        CompressedChanges::from_packed(&with_packer(|packer| packer.pack(&entry.encode_changes())))
+        CompressedChanges::from_packed(&pack::pack_frame(&entry.encode_changes())?)
     }
 
     /// Copies a packed value. Returns `None` unless it is one zstd frame that is shorter than its large content.
@@ -43,7 +43,7 @@ impl CompressedChanges {
     pub(crate) fn decode_changes(&self, count: u16, budget_bytes: &mut usize) -> Result<Vec<Slot>, EntryError> {
         let len = content_len(&self.0).ok_or(EntryError::Compression)?;
         *budget_bytes = budget_bytes.checked_sub(len).ok_or(EntryError::Compression)?;
-        let encoded = with_packer(|packer| packer.unpack(&self.0, len)).map_err(|_| EntryError::Compression)?;
+        let encoded = pack::unpack_frame(&self.0, len).ok_or(EntryError::Compression)?;
         Entry::decode_changes(&encoded, count)
     }
 }
