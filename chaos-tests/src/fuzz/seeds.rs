@@ -4,7 +4,7 @@ use sha2::{Digest, Sha256};
 use vatra_bundle::{BundleId, BundleWriter, ImportCounts, Manifest, Receipt};
 use vatra_model::certificate::{NodeCertificate, SignedCertificate};
 use vatra_model::change::{Change, Create, Edit, IdSource, LogOpen, Op, RecordKind, Seen, Source, Value, record_id};
-use vatra_model::charter::{Charter, CharterEpoch, CharterMember, MemberRole, Revocation, SignedEpoch};
+use vatra_model::charter::{SealingPublicKey, Charter, CharterEpoch, CharterMember, MemberRole, Revocation, SignedEpoch};
 use vatra_model::pack::Packer;
 use vatra_model::wire::{
     Beacon, EntriesFrame, FrontierDigest, Hello, LogDescriptor, Message, Neighbour, Run, SignedBeacon, Want,
@@ -64,7 +64,7 @@ pub(super) fn charter(epochs: u64) -> Charter {
         name: "Ukraine".into(),
         role: MemberRole::Member,
         root: root().root_key(),
-        sealing: [3; 32],
+        sealing: SealingPublicKey::new([3; _]),
         addresses: vec!["ua.example:4001".into()],
     };
     let mut epoch = CharterEpoch {

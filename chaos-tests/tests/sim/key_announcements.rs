@@ -111,7 +111,7 @@ fn flash_alert_and_its_key_overtake_backlog_and_are_confirmed() {
 fn trial_decryption_is_rate_limited_per_origin_and_not_repeated() {
     let mut world = line(3, 3);
     let keys = Vec::from_iter((1..=160).map(|seq| forged_key(&world, &[1], 1, seq)));
-    let useless = KeyAnnouncement { wraps: [vec![1], vec![7; 64 * 80]].concat(), head: Vec::new() }.encode();
+    let useless = KeyAnnouncement { wraps: [vec![2], vec![7; 32 * 1168]].concat(), head: Vec::new() }.encode();
     let entries = signed(&world, 1, keys[0].0.log(), keys.iter().map(|(key, _)| (key, useless.clone())));
     let logs = vec![core(&world, 0).replica().trust().check_log(keys[0].1.clone()).expect("the log is valid")];
     for entry in &entries {

@@ -24,6 +24,7 @@ pub use tombstone::Tombstone;
 use crate::audience::Audience;
 use crate::ids::{ChangeId, Incarnation, LogId, MemberCode, NodeKey, RecordId, digest16};
 use crate::limits::CHANGE_BYTES_MAX;
+use crate::limits::CHANGE_BYTES_MAX;
 use crate::schema::check;
 use crate::time::{Hlc, WALL_MS_MAX, WallMs};
 
@@ -255,7 +256,7 @@ pub struct LogOpen {
     pub predecessors: Vec<(LogId, u64)>,
 }
 
-/// The only change of an entry that announces a content key. The `vatra-seal` crate creates and opens it.
+/// The content of an entry that announces a content key. The `vatra-seal` crate creates and opens it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyAnnouncement {
     /// The content key, wrapped for each reader.
@@ -265,7 +266,15 @@ pub struct KeyAnnouncement {
 }
 
 impl KeyAnnouncement {
-    /// Encodes the announcement as a change.
+    /// Returns the changes of the announcing entry: the encoding, split into parts of the maximum size of a change.
+    ///
+    /// There is one part for up to 16 readers, and at most three.
+    #[must_use]
+    pub fn to_changes(&self) -> Vec<Vec<u8>> {
+        self.encode().chunks(CHANGE_BYTES_MAX).map(<[u8]>::to_vec).collect()
+    }
+
+    /// Encodes the announcement as a CBOR map.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
@@ -273,7 +282,7 @@ impl KeyAnnouncement {
         bytes
     }
 
-    /// Decodes a change as a key announcement. Returns `None` if it is not one.
+    /// Decodes the concatenated changes of an entry as a key announcement. Returns `None` if it is not one.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<KeyAnnouncement> {
         let mut d = Decoder::new(bytes);

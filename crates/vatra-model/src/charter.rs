@@ -12,6 +12,7 @@ mod own_revocation;
 mod quota;
 mod rekey;
 mod revoked;
+mod sealing_key;
 mod terms;
 
 use minicbor::Encoder;
@@ -28,9 +29,10 @@ pub use epoch::{CharterEpoch, CharterMember, MemberRole, Retention, Revocation, 
 pub use merge::MergeOutcome;
 pub use own_revocation::OwnRevocation;
 pub use quota::{Quota, QuotaTier, charged_bytes, format_bytes};
+pub use sealing_key::{SealingKeyError, SealingPublicKey};
 pub use terms::Writer;
 
-/// Maximum size of an encoded charter, including all epochs, in bytes.
+/// Maximum size of an encoded charter, including all epochs, in bytes. Each epoch takes about 1.4 kB per member.
 pub const CHARTER_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// Maximum number of epochs in a charter.
 pub const CHARTER_EPOCHS_MAX: usize = 1024;

@@ -4,8 +4,8 @@
 pub const CHANGE_BYTES_MAX: usize = 64 * 1024;
 /// Maximum number of changes in one entry.
 pub const ENTRY_CHANGES_MAX: usize = 256;
-/// Maximum total stored size of the changes in one entry.
-pub const ENTRY_BYTES_MAX: usize = 128 * 1024;
+/// Maximum total stored size of the changes in one entry. A key announcement for [`MEMBERS_MAX`] readers takes 152 KiB.
+pub const ENTRY_BYTES_MAX: usize = 160 * 1024;
 /// Maximum compressed size of a frame on a link.
 pub const FRAME_BYTES_MAX: usize = 1024 * 1024;
 /// Maximum decompressed size of a frame on a link.

@@ -24,7 +24,7 @@ pub use pulse::{Pulse, SignedPulse};
 pub use run::{EntriesFrame, LogDescriptor, Run, RunEntry, WireSlot};
 
 /// Protocol version. This is the only version that the crate supports.
-pub const PROTOCOL_VERSION: u16 = 3;
+pub const PROTOCOL_VERSION: u16 = 4;
 
 /// Uncompressed size of the entries that a sender puts in one frame, in bytes.
 pub const FRAME_ENTRIES_BYTES: usize = 256 * 1024;

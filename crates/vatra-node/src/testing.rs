@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use vatra_model::charter::{Charter, CharterEpoch, CharterMember, MemberRole, SignedEpoch};
+use vatra_model::charter::{SealingPublicKey, Charter, CharterEpoch, CharterMember, MemberRole, SignedEpoch};
 use vatra_model::{MemberCode, RootKey, WallMs};
 
 use crate::config::directory::{NodePlan, PeerAddition, add_peers, create_private_dir, mark_new_member};
@@ -34,7 +34,7 @@ pub(crate) fn lab(lab: &Path, members: &[&str], first_port: u16, peers: PeerSour
         name: format!("{} (lab)", codes[index]),
         role: MemberRole::Member,
         root: RootKey(roots[index].public()),
-        sealing: [1; 32],
+        sealing: SealingPublicKey::new([1; _]),
         addresses: vec![address(2 * index).to_string()],
     };
     let mut epoch = CharterEpoch {

@@ -7,7 +7,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use vatra_model::certificate::{NodeCertificate, SignedCertificate};
 use vatra_model::change::{Create, Edit, IdSource, RecordKind, Seen, Source};
-use vatra_model::charter::{Charter, CharterEpoch, CharterMember, MemberRole, Revocation, SignedEpoch};
+use vatra_model::charter::{SealingPublicKey, Charter, CharterEpoch, CharterMember, MemberRole, Revocation, SignedEpoch};
 use vatra_model::view::{AlertView, View};
 use vatra_model::wire::LogDescriptor;
 use vatra_model::{
@@ -284,7 +284,7 @@ pub fn revoking_charter(writer: u8, last: Option<&CheckedEntry>) -> Charter {
         name: "Centre".into(),
         role: MemberRole::Member,
         root: root(writer).root_key(),
-        sealing: [writer; 32],
+        sealing: SealingPublicKey::new([writer; _]),
         addresses: vec![],
     };
     let last_valid: Vec<_> = last.map(|last| (log_of(writer), last.header().seq, last.hash())).into_iter().collect();

@@ -41,7 +41,7 @@
 //!
 //! ```
 //! use vatra_model::certificate::NodeCertificate;
-//! use vatra_model::charter::{Charter, CharterEpoch, CharterMember, MemberRole, SignedEpoch};
+//! use vatra_model::charter::{SealingPublicKey, Charter, CharterEpoch, CharterMember, MemberRole, SignedEpoch};
 //! use vatra_model::{Class, Hlc, Incarnation, MemberCode, MonoMs, Secret, WallMs};
 //! use vatra_replica::{Effect, Input, Now, Replica, ReplicaConfig, Restored};
 //!
@@ -53,7 +53,7 @@
 //!     name: "CERT-UA".into(),
 //!     role: MemberRole::Member,
 //!     root: root.root_key(),
-//!     sealing: [3; 32],
+//!     sealing: SealingPublicKey::new([3; _]),
 //!     addresses: vec![],
 //! };
 //! let mut epoch = SignedEpoch::draft(CharterEpoch {
@@ -137,7 +137,7 @@ pub use gossip::Cost;
 pub use input::{Batch, Effect, Event, IncarnationReason, Input, Now, Reject, RestoredLog};
 pub use link::{ReceivedDescriptors, ReceivedEntries, SentDescriptors};
 pub use log::{AheadRow, CheckedFork, LogRow, OriginUsage, QuotaExceeded, publication_bytes};
-pub use publish::{FLASH_ENTRY_BYTES_MAX, FLASH_ENTRY_CHANGES_MAX};
+pub use publish::{BATCH_ENTRY_BYTES_MAX, FLASH_ENTRY_BYTES_MAX, FLASH_ENTRY_CHANGES_MAX};
 pub use replica::{Replica, ReplicaConfig, Restored};
 pub use rng::SeededRng;
 pub use status::{LinkStatus, LogStatus, MemberLag, NodeStatus, Reach, ReplicaStatus};

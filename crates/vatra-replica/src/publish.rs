@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use vatra_model::change::LogOpen;
 use vatra_model::charter::MemberRole;
-use vatra_model::limits::{CHANGE_BYTES_MAX, ENTRY_BYTES_MAX, ENTRY_CHANGES_MAX};
+use vatra_model::limits::{CHANGE_BYTES_MAX, ENTRY_CHANGES_MAX};
 use vatra_model::{Change, Class, KeyRef, LogId, MonoMs, Seq};
 use vatra_seal::{ContentKey, PLAIN_BYTES_MAX, Readers};
 
@@ -21,6 +21,9 @@ use crate::writes::{EntrySource, Placement};
 pub const FLASH_ENTRY_CHANGES_MAX: usize = 8;
 /// Maximum total size of the changes in a `flash` entry, in bytes. A single change may be larger.
 pub const FLASH_ENTRY_BYTES_MAX: usize = 16 * 1024;
+/// Maximum total size of the changes that are batched into one entry of another class, in bytes. It bounds the time for
+/// which one entry occupies a slow link.
+pub const BATCH_ENTRY_BYTES_MAX: usize = 128 * 1024;
 
 /// Returns the class to send with. Exercise traffic is always `Bulk`, so that it never delays real alerts.
 fn lane(class: Class, readers: &Readers) -> Class {
@@ -82,7 +85,7 @@ impl Group {
     fn can_add(&self, class: Class, key: Option<KeyRef>, bytes: usize) -> bool {
         let (changes_max, bytes_max) = match class {
             Class::Flash => (FLASH_ENTRY_CHANGES_MAX, FLASH_ENTRY_BYTES_MAX),
-            _ => (ENTRY_CHANGES_MAX, ENTRY_BYTES_MAX),
+            _ => (ENTRY_CHANGES_MAX, BATCH_ENTRY_BYTES_MAX),
         };
         (self.class, self.key.as_deref().map(ContentKey::reference)) == (class, key)
             && (self.changes.is_empty() || (self.changes.len() < changes_max && self.bytes + bytes <= bytes_max))
@@ -194,7 +197,7 @@ impl Replica {
             let (log, seq) = (self.own_log(), self.next_seq());
             let key = self.identity.sealer.create_key(log, seq, readers);
             // A later alert of any class may need the announcement, so it must be as urgent as the most urgent of them.
-            self.sign_entry(now, lane(Class::Flash, readers), Some(&key), vec![key.announcement().encode()]);
+            self.sign_entry(now, lane(Class::Flash, readers), Some(&key), key.announcement().to_changes());
             key
         })
     }

@@ -2,22 +2,24 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
+use std::iter::repeat;
 
 use thiserror::Error;
 use vatra_model::change::KeyAnnouncement;
+use vatra_model::charter::SealingPublicKey;
 use vatra_model::limits::{CHANGE_BYTES_MAX, MEMBERS_MAX};
 use vatra_model::pack::Packer;
 use vatra_model::{Entry, EntryHeader, KeyId, KeyRef, LogId, MemberCode, Realm, Seq};
 use zeroize::Zeroizing;
 
 use crate::cipher::{Cipher, OpenError, PLAIN_BYTES_MAX, mac};
-use crate::keys::{self, SealingKeys};
+use crate::keys::{self, ENC_BYTES, SealingKeys};
 use crate::readers::{READER_BYTES, Readers};
 
-const SUITE: u8 = 1;
+const SUITE: u8 = 2;
 /// Size of one wrap: the HPKE `enc`, the encrypted content key and the authentication tag.
-const WRAP_BYTES: usize = 32 + 32 + 16;
-/// Number of leading bytes of a sealing key's public half that identify it in a saved content key.
+const WRAP_BYTES: usize = ENC_BYTES + 32 + 16;
+/// Number of leading bytes of a sealing key's ID that identify it in a saved content key.
 const SAVED_TAG_BYTES: usize = 8;
 
 /// Failure to obtain a content key from its announcement.
@@ -77,28 +79,31 @@ impl ContentKey {
         let context = context(header.realm, header.log, header.seq);
         let info = wrap_info(&context);
         let open = |wrap: &[u8]| {
-            let (enc, sealed) = wrap.split_at(32);
+            let (enc, sealed) = wrap.split_at(ENC_BYTES);
             let key = Zeroizing::new(keys.receivers(enc, &info).find_map(|mut hpke| hpke.open(sealed, &[]).ok())?);
             Some(Zeroizing::new(<[u8; 32]>::try_from(&key[..]).ok()?))
         };
         let secret =
             wraps.chunks_exact(WRAP_BYTES).take(MEMBERS_MAX).find_map(open).ok_or(UnwrapError::NoMatchingKey)?;
-        let head = Cipher::derive(&context, &secret, CHANGE_KEY).open_padded(&announcement.head).ok();
-        let readers = head.and_then(|head| Readers::decode(&head)).ok_or(UnwrapError::Inconsistent)?;
-        let key = ContentKey::new(secret, header.log, header.seq, readers);
+        let head = Cipher::derive(&context, &secret, CHANGE_KEY).open(&announcement.head).ok();
+        let readers = head.and_then(|head| Readers::decode_head(&head, wraps.len() / WRAP_BYTES));
+        let mut key = ContentKey::new(secret, header.log, header.seq, readers.ok_or(UnwrapError::Inconsistent)?);
         // Wraps are deterministic, so recomputing them verifies the wraps of all other readers too.
         let is_consistent = key.is_named_by(header)
             && key.readers.key_of(writer).is_some()
             && wraps.len() == key.readers.wrap_count() * WRAP_BYTES
             && key.try_announcement().as_ref() == Some(&announcement);
+        key.readers.public_keys.clear();
         if is_consistent { Ok(key) } else { Err(UnwrapError::Inconsistent) }
     }
 
-    /// Returns the maximum number of X25519 operations, of about 0.1 ms each, that unwrapping `entry` takes.
+    /// Returns the maximum time that unwrapping `entry` takes, in units of about 0.1 ms.
+    ///
+    /// Each wrap costs four units per key that is tried, and three to verify.
     #[must_use]
     pub fn unwrap_cost(keys: &SealingKeys, entry: &Entry) -> u64 {
         let wraps = announcement_in(entry).map_or(0, |announcement| announcement.wraps.len() / WRAP_BYTES);
-        (wraps.min(MEMBERS_MAX) * (keys.public().count() + 3)) as u64
+        (wraps.min(MEMBERS_MAX) * (4 * keys.public().count() + 3)) as u64
     }
 
     /// Encrypts this key for a reader's store, under the sealing key that unwraps it. Loading the result takes
@@ -128,24 +133,30 @@ impl ContentKey {
 
     /// Returns the key wraps and the encrypted reader list (`head`). Both are deterministic given the key, so that
     /// every reader can recompute them.
+    ///
+    /// # Panics
+    /// Panics if the key was unwrapped or loaded, because it then has only the IDs of the readers' keys.
     #[must_use]
     pub fn announcement(&self) -> KeyAnnouncement {
+        assert_eq!(self.readers.public_keys.is_empty(), self.readers.keys().next().is_none(), "the key was not derived");
         self.try_announcement().expect("reader keys were validated when they were selected")
     }
 
     fn try_announcement(&self) -> Option<KeyAnnouncement> {
-        // Deduplicate: members may share a key, and two identical wraps would reveal to relays that they are readers.
-        let keys: BTreeSet<[u8; 32]> = self.readers.keys().copied().collect();
-        let decoy = |index| keys::derived_key(&mac(&self.secret, "vatra padding recipient v1", &[&[index]]));
-        let recipients = keys.into_iter().chain((0..=u8::MAX).map(decoy)).take(self.readers.wrap_count());
-        let wraps: BTreeSet<Vec<u8>> = recipients.map(|key| self.wrap(&key)).collect::<Option<_>>()?;
-        let head = self.changes.seal_padded(&self.readers.encode(), self.readers.wrap_count() * READER_BYTES);
+        // Members that share a key get one wrap. The remaining wraps go to a key that is discarded. ML-KEM and X25519
+        // ciphertexts do not reveal their recipient, so relays cannot tell these wraps from the others.
+        let decoy = keys::public_key(&mac(&self.secret, "vatra padding recipient v1", &[]));
+        let recipients = self.readers.public_keys.iter().zip(repeat(0)).chain(repeat(&decoy).zip(0..=u8::MAX));
+        let wraps = recipients.take(self.readers.wrap_count()).map(|(key, copy)| self.wrap(key, copy));
+        let wraps: BTreeSet<Vec<u8>> = wraps.collect::<Option<_>>()?;
+        let head = self.changes.seal(&self.readers.encode_head());
         Some(KeyAnnouncement { wraps: [SUITE].into_iter().chain(wraps.into_iter().flatten()).collect(), head })
     }
 
-    pub(crate) fn wrap(&self, recipient: &[u8; 32]) -> Option<Vec<u8>> {
+    /// Wraps this key for `recipient`. Each value of `copy` gives an unrelated ciphertext.
+    pub(crate) fn wrap(&self, recipient: &SealingPublicKey, copy: u8) -> Option<Vec<u8>> {
         let context = context(self.realm(), self.log, self.reference.announced);
-        let ikm = Zeroizing::new(mac(&self.secret, "vatra wrap v1", &[&context, recipient]));
+        let ikm = Zeroizing::new(mac(&self.secret, "vatra wrap v1", &[&context, &recipient.id(), &[copy]]));
         let (enc, mut hpke) = keys::sender(recipient, &wrap_info(&context), &ikm)?;
         Some([&enc[..], &hpke.seal(&*self.secret, &[]).ok()?].concat())
     }
@@ -227,8 +238,8 @@ impl fmt::Debug for ContentKey {
 const CHANGE_KEY: &str = "vatra change key v1";
 
 fn announcement_in(entry: &Entry) -> Option<KeyAnnouncement> {
-    let [change] = &entry.changes[..] else { return None };
-    KeyAnnouncement::decode(change.bytes()?)
+    let parts: Vec<&[u8]> = entry.changes.iter().map(|change| change.bytes()).collect::<Option<_>>()?;
+    KeyAnnouncement::decode(&parts.concat())
 }
 
 /// Returns the bytes that bind a key to its realm and to the location of its announcement.

@@ -5,11 +5,13 @@
 
 use std::io::{self, Read, Write};
 
-use crate::keys::{self, Receiver, SealingKeys, Sender};
+use vatra_model::charter::SealingPublicKey;
+
+use crate::keys::{self, ENC_BYTES, Receiver, SealingKeys, Sender};
 
 /// Magic number at the start of a sealed file.
 pub const SEALED_MAGIC: [u8; 8] = *b"\x89VTS\r\n\x1a\n";
-const VERSION: u8 = 1;
+const VERSION: u8 = 2;
 /// Maximum payload of one chunk in bytes. A 4-byte length precedes it.
 const DATA_BYTES: usize = 65_536 - 4;
 const CHUNK_BYTES: usize = 65_536 + 16;
@@ -24,13 +26,13 @@ pub struct SealedWriter<W> {
 impl<W: Write> SealedWriter<W> {
     /// Starts a file for the sealing key `recipient`, bound to the federation with the founding hash `founding`.
     ///
-    /// `random` seeds the ephemeral key, and must be secret and freshly generated.
+    /// `random` seeds the encapsulation, and must be secret and freshly generated.
     ///
     /// # Errors
     /// Returns an error if the recipient's key is invalid or writing the header fails.
     pub fn new(
         mut sink: W,
-        recipient: &[u8; 32],
+        recipient: &SealingPublicKey,
         founding: &[u8; 32],
         random: &[u8; 32],
     ) -> io::Result<SealedWriter<W>> {
@@ -91,7 +93,7 @@ impl<R: Read> SealedReader<R> {
     /// # Errors
     /// Returns an error if the input is not a sealed file, is not sealed for any of `keys`, or is corrupt.
     pub fn new(mut source: R, keys: &SealingKeys, founding: &[u8; 32]) -> io::Result<SealedReader<R>> {
-        let head = read_up_to(&mut source, SEALED_MAGIC.len() + 1 + 32)?;
+        let head = read_up_to(&mut source, SEALED_MAGIC.len() + 1 + ENC_BYTES)?;
         let enc = head.strip_prefix(&SEALED_MAGIC).and_then(|rest| rest.strip_prefix(&[VERSION]));
         let enc = enc.ok_or_else(|| invalid("the file is not a sealed file of a supported version"))?;
         let contexts = keys.receivers(enc, &info(founding)).collect();

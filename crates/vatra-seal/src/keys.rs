@@ -1,43 +1,50 @@
-//! Members' sealing keys and the HPKE suite: X25519, HKDF-SHA-256 and ChaCha20-Poly1305 in base mode (RFC 9180).
+//! Members' sealing keys and the HPKE suite: X-Wing, HKDF-SHA-256 and ChaCha20-Poly1305 in base mode (RFC 9180).
+//!
+//! X-Wing (draft-connolly-cfrg-xwing-kem) combines ML-KEM-768 (FIPS 203) with X25519. A wrap remains secret as long as
+//! either of them is unbroken.
 
 use std::convert::Infallible;
 use std::fmt;
 
 use hpke::aead::{AeadCtxR, AeadCtxS, ChaCha20Poly1305};
 use hpke::kdf::HkdfSha256;
-use hpke::kem::X25519HkdfSha256 as X25519;
+use hpke::kem::XWing;
 use hpke::rand_core::{TryCryptoRng, TryRng};
 use hpke::{Deserializable, Kem, OpModeR, OpModeS, Serializable};
+use vatra_model::charter::SealingPublicKey;
 use zeroize::Zeroizing;
 
-use crate::cipher::Cipher;
+use crate::cipher::{Cipher, mac};
 
 /// Maximum number of sealing keys per node, including old ones. Each key is tried on every wrap of a key announcement.
 pub const SEALING_KEYS_MAX: usize = 16;
 
-pub(crate) type Sender = AeadCtxS<ChaCha20Poly1305, HkdfSha256, X25519>;
-pub(crate) type Receiver = AeadCtxR<ChaCha20Poly1305, HkdfSha256, X25519>;
-type PrivateKey = <X25519 as Kem>::PrivateKey;
+/// Size of the HPKE `enc`: an ML-KEM-768 ciphertext and an X25519 key.
+pub(crate) const ENC_BYTES: usize = 1120;
 
-/// The secret sealing keys of a node. A node that only relays has none.
+pub(crate) type Sender = AeadCtxS<ChaCha20Poly1305, HkdfSha256, XWing>;
+pub(crate) type Receiver = AeadCtxR<ChaCha20Poly1305, HkdfSha256, XWing>;
+type PrivateKey = <XWing as Kem>::PrivateKey;
+
+/// The secret sealing keys of a node, each with the [ID](SealingPublicKey::id) of its public key. A node that only relays has none.
 #[derive(Clone, Default)]
 pub struct SealingKeys(pub(crate) Vec<([u8; 32], PrivateKey)>);
 
 impl SealingKeys {
-    /// Creates a key set from X25519 secrets, ignoring duplicates.
+    /// Creates a key set from X-Wing seeds, ignoring duplicates.
     pub fn new<'s>(secrets: impl IntoIterator<Item = &'s [u8; 32]>) -> SealingKeys {
-        let mut keys: Vec<_> = secrets.into_iter().map(|secret| (public_key(secret), private_key(secret))).collect();
+        let mut keys: Vec<_> = secrets.into_iter().map(private_key).map(|key| (public_of(&key).id(), key)).collect();
         keys.sort_by_key(|(public, _)| *public);
         keys.dedup_by_key(|(public, _)| *public);
         SealingKeys(keys)
     }
 
-    /// Returns the public keys in sorted order.
+    /// Returns the IDs of the public keys in sorted order.
     pub fn public(&self) -> impl Iterator<Item = &[u8; 32]> {
         self.0.iter().map(|(public, _)| public)
     }
 
-    /// Returns whether the set contains the secret for the public key `key`.
+    /// Returns whether the set contains the secret for the key ID `key`.
     #[must_use]
     pub fn contains(&self, key: &[u8; 32]) -> bool {
         self.public().any(|public| public == key)
@@ -62,10 +69,10 @@ impl SealingKeys {
     #[must_use]
     pub fn fingerprint(&self) -> [u8; 8] {
         let keys = Vec::from_iter(self.public().map(|key| &key[..]));
-        *crate::cipher::mac(&[0; 32], "vatra key set v1", &keys).first_chunk().expect("the MAC has 32 bytes")
+        *mac(&[0; 32], "vatra key set v1", &keys).first_chunk().expect("the MAC has 32 bytes")
     }
 
-    /// Returns the cipher for content keys at rest, derived from the secret whose public key starts with `prefix`.
+    /// Returns the cipher for content keys at rest, derived from the secret whose key ID starts with `prefix`.
     pub(crate) fn storage_cipher(&self, prefix: &[u8]) -> Option<Cipher> {
         let (_, private) = self.0.iter().find(|(public, _)| public.starts_with(prefix))?;
         Some(Cipher::derive(&[], &Zeroizing::new(private.to_bytes().into()), "vatra stored key v1"))
@@ -73,7 +80,7 @@ impl SealingKeys {
 
     /// Returns a receiver context for each key. Only trial decryption reveals which one is correct.
     pub(crate) fn receivers(&self, enc: &[u8], info: &[u8]) -> impl Iterator<Item = Receiver> {
-        let enc = <X25519 as Kem>::EncappedKey::from_bytes(enc).ok();
+        let enc = <XWing as Kem>::EncappedKey::from_bytes(enc).ok();
         self.0.iter().filter_map(move |(_, key)| hpke::setup_receiver(&OpModeR::Base, key, enc.as_ref()?, info).ok())
     }
 }
@@ -92,33 +99,38 @@ impl fmt::Debug for SealingKeys {
 
 /// Returns the public key for a secret sealing key.
 #[must_use]
-pub fn public_key(secret: &[u8; 32]) -> [u8; 32] {
-    X25519::sk_to_pk(&private_key(secret)).to_bytes().into()
+pub fn public_key(secret: &[u8; 32]) -> SealingPublicKey {
+    public_of(&private_key(secret))
+}
+
+fn public_of(key: &PrivateKey) -> SealingPublicKey {
+    SealingPublicKey::new(XWing::sk_to_pk(key).to_bytes()[..].try_into().expect("an X-Wing key has 1,216 bytes"))
 }
 
 fn private_key(secret: &[u8; 32]) -> PrivateKey {
-    PrivateKey::from_bytes(secret).expect("any 32 bytes are a valid X25519 secret")
+    PrivateKey::from_bytes(secret).expect("any 32 bytes are a valid X-Wing seed")
 }
 
-/// Returns the public key of `DeriveKeyPair(ikm)`.
-pub(crate) fn derived_key(ikm: &[u8; 32]) -> [u8; 32] {
-    X25519::derive_keypair(ikm).1.to_bytes().into()
+/// Returns whether `key` passes the encapsulation key check of FIPS 203, section 7.2, and is not all zeros.
+pub(crate) fn is_valid(key: &SealingPublicKey) -> bool {
+    key.as_bytes().iter().any(|byte| *byte != 0) && <XWing as Kem>::PublicKey::from_bytes(key.as_bytes()).is_ok()
 }
 
-/// Returns `enc` and the sender context for a recipient, using `DeriveKeyPair(ikm)` as the ephemeral key.
+/// Returns `enc` and the sender context for a recipient, deterministically from the secret `seed`.
 ///
-/// Returns `None` if the recipient's key has small order.
-pub(crate) fn sender(recipient: &[u8; 32], info: &[u8], ikm: &[u8; 32]) -> Option<([u8; 32], Sender)> {
-    let recipient = <X25519 as Kem>::PublicKey::from_bytes(recipient).ok()?;
+/// Returns `None` if the recipient's key is not [valid](is_valid).
+pub(crate) fn sender(recipient: &SealingPublicKey, info: &[u8], seed: &[u8; 32]) -> Option<(Vec<u8>, Sender)> {
+    let recipient = <XWing as Kem>::PublicKey::from_bytes(recipient.as_bytes()).ok().filter(|_| is_valid(recipient))?;
+    let randomness = Zeroizing::new([0, 1].map(|half| mac(seed, "vatra encapsulation v1", &[&[half]])));
     let (enc, context): (_, Sender) =
-        hpke::setup_sender_with_rng(&OpModeS::Base, &recipient, info, &mut Ikm(ikm)).ok()?;
-    Some((enc.to_bytes().into(), context))
+        hpke::setup_sender_with_rng(&OpModeS::Base, &recipient, info, &mut Ikm(randomness.as_flattened())).ok()?;
+    Some((enc.to_bytes().to_vec(), context))
 }
 
-/// A fake RNG that gives `hpke` the 32 bytes from which it derives its ephemeral key.
+/// A fake RNG that gives `hpke` the 64 bytes of randomness for one encapsulation.
 ///
-/// The RFC 9180 test vector in the tests confirms that `hpke` uses them this way.
-struct Ikm<'a>(&'a [u8]);
+/// The X-Wing test vectors confirm that `hpke` uses them this way.
+pub(crate) struct Ikm<'a>(pub(crate) &'a [u8]);
 
 impl TryRng for Ikm<'_> {
     type Error = Infallible;

@@ -1,7 +1,7 @@
 //! End-to-end encryption ("sealing") of entries and files, so that only their audience can read them.
 //!
 //! The changes of a sealed entry are encrypted under a random [`ContentKey`]. An earlier entry of the same log, the key
-//! announcement, wraps that key with HPKE (RFC 9180) for the sealing key of each of its [`Readers`]. Other nodes verify
+//! announcement, wraps that key with HPKE (RFC 9180) and the hybrid post-quantum KEM X-Wing for the sealing key of each of its [`Readers`]. Other nodes verify
 //! and relay the entries without being able to read them. Section 13 of `docs/reference/protocol.md` specifies the
 //! format, and `docs/concepts/sealing.md` describes what each party can learn.
 //!
@@ -44,7 +44,7 @@
 //! let writer = ContentKey::derive(&[3; 32], log, seq, readers);
 //! let (realm, key, prev) = (writer.realm(), Some(writer.reference()), EntryHash([5; 32]));
 //! let draft = EntryDraft { realm, log, seq, prev, hlc: Hlc(1), class: Class::Flash, expires_hours: 0, key };
-//! let entry = Entry::sign(&draft, vec![writer.announcement().encode()], &Secret::from_seed(&[6; 32]))?;
+//! let entry = Entry::sign(&draft, writer.announcement().to_changes(), &Secret::from_seed(&[6; 32]))?;
 //! let mut packer = Packer::new();
 //! let ciphertext = writer.seal(&mut packer, b"an encoded change");
 //!

@@ -51,7 +51,7 @@ impl SettingsKey {
 }
 
 impl SealingKeys {
-    /// Returns each public key with the [`SettingsKey`] that is derived from its secret.
+    /// Returns each key ID with the [`SettingsKey`] that is derived from its secret.
     pub fn settings_keys(&self) -> impl Iterator<Item = ([u8; 32], SettingsKey)> {
         self.0.iter().map(|(public, private)| {
             (*public, SettingsKey::derive(&Zeroizing::new(<[u8; 32]>::from(private.to_bytes()))))

@@ -2,8 +2,12 @@
 
 use std::io::{Read, Write};
 
+use hpke::kem::XWing;
+use hpke::{Deserializable, Kem, Serializable};
 use proptest::prelude::*;
 use vatra_model::change::KeyAnnouncement;
+use vatra_model::charter::SealingPublicKey;
+use vatra_model::limits::MEMBERS_MAX;
 use vatra_model::pack::Packer;
 use vatra_model::{Audience, Class, Entry, EntryDraft, EntryHash, Hlc, LogId, MemberCode, Realm, Secret, Seq};
 use zeroize::Zeroizing;
@@ -44,7 +48,7 @@ fn entry(key: &ContentKey, announcement: &KeyAnnouncement) -> Entry {
     let (realm, key, prev) = (key.realm(), Some(key.reference()), EntryHash([1; 32]));
     let draft =
         EntryDraft { realm, log: LOG, seq: Seq(1), prev, hlc: Hlc(1), class: Class::Flash, expires_hours: 0, key };
-    Entry::sign(&draft, vec![announcement.encode()], &Secret::from_seed(&[1; 32])).unwrap().into_entry()
+    Entry::sign(&draft, announcement.to_changes(), &Secret::from_seed(&[1; 32])).unwrap().into_entry()
 }
 
 fn unwrap(reader: &str, key: &ContentKey, announcement: &KeyAnnouncement) -> Result<ContentKey, UnwrapError> {
@@ -64,16 +68,27 @@ fn opened_file(reader: &str, file: &[u8]) -> std::io::Result<Vec<u8>> {
 }
 
 #[test]
-fn hpke_suite_matches_rfc_9180_vector_a_2_1() {
-    let key = |text: &str| <[u8; 32]>::try_from(hex::decode(text).unwrap()).unwrap();
-    let recipient = key("4310ee97d88cc1f088a5576c77ab0cf5c3ac797f3d95139c6c84b5429c59662a");
-    let ikm = key("909a9b35d3dc4713a5e72a4da274b55d3d3821a37e5d099e74a647db583a904b");
-    let (enc, mut context) = keys::sender(&recipient, b"Ode on a Grecian Urn", &ikm).unwrap();
-    assert_eq!(enc, key("1afa08d3dec047a643885163f1180476fa7ddb54c6a8029ea33f95796bf2ac4a"));
-    assert_eq!(
-        hex::encode(context.seal(b"Beauty is truth, truth beauty", b"Count-0").unwrap()),
-        "1c5250d8034ec2b784ba2cfd69dbdb8af406cfe3ff938e131f0def8c8b60b4db21993c62ce81883d2dd1b51a28"
-    );
+fn kem_matches_the_published_x_wing_vectors() {
+    let lines = include_str!("../golden/x-wing-vectors.txt").lines().filter(|line| !line.starts_with('#'));
+    let fields = Vec::from_iter(lines.filter_map(|line| hex::decode(line.split_once(' ')?.1).ok()));
+    let (vectors, []) = fields.as_chunks() else { panic!("a vector has five fields") };
+    assert_eq!(vectors.len(), 3);
+    for [seed, randomness, public, ciphertext, shared] in vectors {
+        assert_eq!(public_key(seed[..].try_into().unwrap()).as_bytes()[..], public[..]);
+        let recipient = <XWing as Kem>::PublicKey::from_bytes(public).unwrap();
+        let (sent, enc) = XWing::encap_with_rng(&recipient, None, &mut keys::Ikm(randomness)).unwrap();
+        let received = XWing::decap(&Deserializable::from_bytes(seed).unwrap(), None, &enc).unwrap();
+        assert_eq!([&enc.to_bytes()[..], &sent.0[..], &received.0[..]], [&ciphertext[..], shared, shared]);
+    }
+}
+
+#[test]
+fn announcement_for_the_largest_audience_fits_one_entry() {
+    let names = Vec::from_iter((1..MEMBERS_MAX).map(|number| format!("M{number}")).chain(["UA".to_owned()]));
+    let written = key(0, &Vec::from_iter(names.iter().map(String::as_str)));
+    let announcement = written.announcement();
+    assert_eq!(announcement.to_changes().len(), 3);
+    assert_eq!(unwrap("M63", &written, &announcement).unwrap().readers(), written.readers());
 }
 
 #[test]
@@ -83,7 +98,7 @@ fn sealed_formats_match_golden_file() {
     let file = sealed_file(b"a bundle");
     let ends = [&file[..64], &file[file.len() - 16..]].concat();
     let actual = [key.reference().id.0.to_vec(), wraps, head, key.seal(&mut Packer::new(), b"a change"), ends];
-    assert_eq!(actual.map(hex::encode)[..], include_str!("../golden/sealed-2.hex").lines().collect::<Vec<_>>());
+    assert_eq!(actual.map(hex::encode)[..], include_str!("../golden/sealed-3.hex").lines().collect::<Vec<_>>());
 }
 
 #[test]
@@ -132,9 +147,9 @@ fn same_seed_and_location_give_each_audience_its_own_key() {
 fn inconsistent_announcement_is_rejected_by_all_readers() {
     let (honest, other_key) = (key(0, &["EE", "LT", "UA"]), key(1, &["EE", "LT", "UA"]));
     let with_wraps = |wraps| KeyAnnouncement { wraps, ..honest.announcement() };
-    let wrap = |key: &ContentKey, reader| key.wrap(&public_key(&secret(code(reader)))).unwrap();
+    let wrap = |key: &ContentKey, reader| key.wrap(&public_key(&secret(code(reader))), 0).unwrap();
     let cases = [
-        ("two keys for two readers", with_wraps([vec![1], wrap(&honest, "LT"), wrap(&other_key, "EE")].concat())),
+        ("two keys for two readers", with_wraps([vec![2], wrap(&honest, "LT"), wrap(&other_key, "EE")].concat())),
         ("a reader without a wrap", with_wraps(key(0, &["EE", "LT"]).announcement().wraps)),
         ("a wrap for an undeclared reader", with_wraps(key(0, &["EE", "LT", "PL", "UA"]).announcement().wraps)),
         ("a second announcement with another key", other_key.announcement()),
@@ -152,10 +167,13 @@ fn inconsistent_announcement_is_rejected_by_all_readers() {
 
 #[test]
 fn invalid_member_key_does_not_block_other_readers() {
-    let small_order = std::array::from_fn(|index| u8::from(index == 0));
-    let key = |member| Some(if member == code("PL") { small_order } else { public_key(&secret(member)) });
-    let written = ContentKey::derive(&[1; 32], LOG, Seq(1), Readers::with_keys(&audience(&["LT", "PL", "UA"]), key));
-    assert_eq!(unwrap("LT", &written, &written.announcement()).unwrap().readers().key_of(code("PL")), None);
+    // The coefficients of the second key are not reduced modulo 3329.
+    for invalid in [[0; _], [0xff; _]].map(SealingPublicKey::new) {
+        let key = |member| Some(if member == code("PL") { invalid.clone() } else { public_key(&secret(member)) });
+        let readers = Readers::with_keys(&audience(&["LT", "PL", "UA"]), key);
+        let written = ContentKey::derive(&[1; 32], LOG, Seq(1), readers);
+        assert_eq!(unwrap("LT", &written, &written.announcement()).unwrap().readers().key_of(code("PL")), None);
+    }
 }
 
 #[test]

@@ -20,7 +20,7 @@ use crate::durable_file::{self, create_private_dir};
 use crate::engine::{EngineError, EngineKind};
 
 /// The on-disk format version that this version reads and writes.
-pub const FORMAT_VERSION: u32 = 4;
+pub const FORMAT_VERSION: u32 = 5;
 const FORMAT_HEADER: &str = "vatra store format";
 const FORMAT_BYTES_MAX: u64 = 4096;
 const BALLAST_BYTES: u64 = 4 * 1024 * 1024;

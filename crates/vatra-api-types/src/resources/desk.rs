@@ -65,8 +65,10 @@ pub struct MemberInfo {
     pub name: String,
     /// Role: `member` or `observer`. An observer only reads and relays.
     pub role: Cow<'static, str>,
-    /// Current public key for sealing records to this member, in hexadecimal.
+    /// ID of the member's current sealing key: the SHA-256 hash of `sealing_public_key`, in hexadecimal.
     pub sealing_key: String,
+    /// Current X-Wing public key for sealing records to this member, in hexadecimal.
+    pub sealing_public_key: String,
     /// Public root key, in hexadecimal.
     pub root_key: String,
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use sha2::{Digest, Sha256};
 use vatra_bundle::{BundleItem, BundleReader, BundleWriter, LogRange, Manifest, ReadError, ReadLimits, WriteSummary};
 use vatra_model::certificate::{NodeCertificate, SignedCertificate};
-use vatra_model::charter::{Charter, CharterEpoch, CharterMember, MemberRole, SignedEpoch};
+use vatra_model::charter::{SealingPublicKey, Charter, CharterEpoch, CharterMember, MemberRole, SignedEpoch};
 use vatra_model::wire::LogDescriptor;
 use vatra_model::{
     CheckedEntry, Class, Entry, EntryDraft, EntryHash, Hlc, Incarnation, LogId, Realm, Secret, Seq, WallMs,
@@ -47,7 +47,7 @@ fn epoch(number: u64, previous: [u8; 32], members: u8) -> CharterEpoch {
             name: format!("member {member}"),
             role: MemberRole::Member,
             root: root(member).root_key(),
-            sealing: [member; 32],
+            sealing: SealingPublicKey::new([member; _]),
             addresses: vec![],
         })
         .collect();

@@ -8,7 +8,7 @@ use sha2::{Digest, Sha256};
 
 use super::{
     CHARTER_BYTES_MAX, CHARTER_NAME_BYTES_MAX, CharterError, Cut, GROUP_NAME_BYTES_MAX, GROUPS_MAX,
-    MEMBER_ADDRESSES_MAX, MemberCut, Quota, TRUSTED_NODES_MAX,
+    MEMBER_ADDRESSES_MAX, MemberCut, Quota, SealingPublicKey, TRUSTED_NODES_MAX,
 };
 use crate::audience::Audience;
 use crate::cbor;
@@ -48,8 +48,8 @@ pub struct CharterMember {
     pub role: MemberRole,
     /// Ed25519 root public key.
     pub root: RootKey,
-    /// X25519 public key for sealing.
-    pub sealing: [u8; 32],
+    /// Public key for sealing.
+    pub sealing: SealingPublicKey,
     /// Addresses of the member's nodes as `host:port`. Informational only.
     pub addresses: Vec<String>,
 }
@@ -233,7 +233,7 @@ impl CharterEpoch {
             e.array(self.members.len() as u64)?;
             for member in &self.members {
                 e.array(6)?.str(member.code.as_str())?.str(&member.name)?.u8(member.role as u8)?;
-                e.bytes(&member.root.0)?.bytes(&member.sealing)?.array(member.addresses.len() as u64)?;
+                e.bytes(&member.root.0)?.bytes(member.sealing.as_bytes())?.array(member.addresses.len() as u64)?;
                 for address in &member.addresses {
                     e.str(address)?;
                 }
@@ -370,7 +370,7 @@ fn decode_member(d: &mut Decoder<'_>) -> Result<CharterMember, CharterError> {
         _ => return Err(CharterError::Malformed { what: "member role" }),
     };
     let root = RootKey(cbor::fixed(d, "root key")?);
-    let sealing = cbor::fixed(d, "sealing key")?;
+    let sealing = SealingPublicKey::new(cbor::fixed(d, "sealing key")?);
     let mut addresses = Vec::new();
     for _ in 0..cbor::array(d, "addresses", MEMBER_ADDRESSES_MAX)? {
         addresses.push(cbor::text(d, "address", 256)?.to_owned());

@@ -8,7 +8,7 @@ use minicbor::encode::Write;
 use minicbor::{Decoder, Encoder};
 
 use super::epoch::{decode_code, expect_array};
-use super::{Charter, CharterError, CharterMember, REKEYS_MAX};
+use super::{Charter, CharterError, CharterMember, REKEYS_MAX, SealingPublicKey};
 use crate::cbor;
 use crate::ids::MemberCode;
 use crate::keys::{LABEL_REKEY, Public, Secret, SignatureBytes};
@@ -19,27 +19,34 @@ use crate::time::WallMs;
 pub(super) struct Rekey {
     pub(super) member: MemberCode,
     number: u64,
-    sealing: [u8; 32],
+    sealing: SealingPublicKey,
     signature: SignatureBytes,
 }
 
 impl Charter {
     /// Returns a member's current sealing key, or `None` if the member is not in the current epoch.
     #[must_use]
-    pub fn sealing_key(&self, member: MemberCode) -> Option<[u8; 32]> {
+    pub fn sealing_public_key(&self, member: MemberCode) -> Option<&SealingPublicKey> {
         let listed = self.current().member(member)?;
-        Some(self.rekeys_of(member).next_back().map_or(listed.sealing, |rekey| rekey.sealing))
+        Some(self.rekeys_of(member).next_back().map_or(&listed.sealing, |rekey| &rekey.sealing))
     }
 
-    /// Returns whether `key` is a current or former sealing key of `member`.
+    /// Returns the [ID](SealingPublicKey::id) of a member's current sealing key.
+    #[must_use]
+    pub fn sealing_key(&self, member: MemberCode) -> Option<[u8; 32]> {
+        self.sealing_public_key(member).map(SealingPublicKey::id)
+    }
+
+    /// Returns whether `key` is the ID of a current or former sealing key of `member`.
     #[must_use]
     pub fn knows_sealing_key(&self, member: MemberCode, key: &[u8; 32]) -> bool {
         self.sealing_keys(member).any(|known| known == *key)
     }
 
-    /// Returns the current and former sealing keys of `member`.
+    /// Returns the IDs of the current and former sealing keys of `member`.
     pub fn sealing_keys(&self, member: MemberCode) -> impl Iterator<Item = [u8; 32]> {
-        self.rekeys_of(member).map(|rekey| rekey.sealing).chain(self.listings(member).map(|listed| listed.sealing))
+        let rotated = self.rekeys_of(member).map(|rekey| &rekey.sealing);
+        rotated.chain(self.listings(member).map(|listed| &listed.sealing)).map(SealingPublicKey::id)
     }
 
     /// Rotates a member's sealing key.
@@ -51,7 +58,7 @@ impl Charter {
     pub fn rekey(
         &mut self,
         member: MemberCode,
-        sealing: [u8; 32],
+        sealing: SealingPublicKey,
         root: &Secret,
         now: WallMs,
     ) -> Result<(), CharterError> {
@@ -107,7 +114,7 @@ impl Rekey {
     pub(super) const ITEMS: u64 = 4;
 
     fn signed_bytes(&self, founding: [u8; 32]) -> Vec<u8> {
-        [&founding[..], &self.member.padded(), &self.number.to_le_bytes(), &self.sealing].concat()
+        [&founding[..], &self.member.padded(), &self.number.to_le_bytes(), self.sealing.as_bytes()].concat()
     }
 
     /// Encodes `[member, number, sealing key, signature]`.
@@ -115,7 +122,7 @@ impl Rekey {
         e.array(Rekey::ITEMS)?
             .str(self.member.as_str())?
             .u64(self.number)?
-            .bytes(&self.sealing)?
+            .bytes(self.sealing.as_bytes())?
             .bytes(&self.signature)?;
         Ok(())
     }
@@ -125,7 +132,7 @@ impl Rekey {
         Ok(Rekey {
             member: decode_code(d)?,
             number: cbor::unsigned(d, "key rotation number")?,
-            sealing: cbor::fixed(d, "sealing key")?,
+            sealing: SealingPublicKey::new(cbor::fixed(d, "sealing key")?),
             signature: cbor::fixed(d, "signature")?,
         })
     }

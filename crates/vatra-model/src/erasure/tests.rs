@@ -3,7 +3,7 @@ use std::collections::BTreeSet;
 use proptest::prelude::*;
 
 use super::*;
-use crate::charter::{
+use crate::charter::{SealingPublicKey, 
     Charter, CharterEpoch, CharterMember, MemberRole, OwnRevocation, Retention, Revocation, SignedEpoch, Writer,
 };
 use crate::entry::EntryDraft;
@@ -24,7 +24,7 @@ fn charter(epochs: u64) -> Charter {
     let signed = |epoch: u64, previous| {
         let (name, root) = ("CERT".to_owned(), secret(0).root_key());
         let member =
-            CharterMember { code: ua(), name, role: MemberRole::Member, root, sealing: [1; 32], addresses: vec![] };
+            CharterMember { code: ua(), name, role: MemberRole::Member, root, sealing: SealingPublicKey::new([1; _]), addresses: vec![] };
         let epoch = CharterEpoch {
             epoch,
             previous,

@@ -22,7 +22,7 @@ pub enum KeyKind {
     /// Ed25519 root key of a member, which signs node certificates and charters. Kept offline.
     #[serde(rename = "member root")]
     Root,
-    /// X25519 key of a member, which decrypts records sealed to it.
+    /// X-Wing key of a member, which decrypts records sealed to it.
     #[serde(rename = "member sealing")]
     Sealing,
     /// Ed25519 key of a node, which authenticates its links and signs its logs.
@@ -42,7 +42,7 @@ impl KeyKind {
     fn public_of(self, seed: &[u8; 32]) -> [u8; 32] {
         match self {
             KeyKind::Root | KeyKind::Node => Secret::from_seed(seed).node_key().0,
-            KeyKind::Sealing => vatra_seal::public_key(seed),
+            KeyKind::Sealing => vatra_seal::public_key(seed).id(),
         }
     }
 }
@@ -214,7 +214,7 @@ impl Key {
         Ok(Key { seed, public, purpose })
     }
 
-    /// Returns the public key.
+    /// Returns the public key or, for a sealing key, its ID.
     pub fn public(&self) -> [u8; 32] {
         self.public
     }

@@ -1,6 +1,6 @@
 //! Tests for the report of entries that a revoked key wrote before the revocation arrived.
 
-use vatra_model::charter::{Charter, CharterEpoch, CharterMember, MemberRole, Revocation, SignedEpoch};
+use vatra_model::charter::{SealingPublicKey, Charter, CharterEpoch, CharterMember, MemberRole, Revocation, SignedEpoch};
 use vatra_model::{EntryHash, LogId, NodeKey, Secret, Seq};
 
 use super::*;
@@ -15,7 +15,7 @@ fn charter_revoking(key: NodeKey, last_valid: Vec<(LogId, Seq, EntryHash)>) -> C
         name: "Centre".into(),
         role: MemberRole::Member,
         root: root.root_key(),
-        sealing: [1; 32],
+        sealing: SealingPublicKey::new([1; _]),
         addresses: vec![],
     };
     let revocations =

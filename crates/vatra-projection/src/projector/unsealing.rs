@@ -30,9 +30,9 @@ const OPENING: &[u8] = b"opening/";
 
 /// Maximum number of announcements, and of closed entries, that one commit processes.
 const ENTRIES_MAX: usize = if cfg!(test) { 2 } else { 64 };
-/// Number of X25519 operations, of about 0.1 ms each, after which a commit tries no further announcement.
+/// Public-key work, in units of about 0.1 ms, after which a commit tries no further announcement.
 const STEP_OPERATIONS: u64 = 128;
-/// Number of X25519 operations that an origin may cause at once. Its allowance refills by one per millisecond.
+/// Public-key work that an origin may cause at once. Its allowance refills by one unit per millisecond.
 const BURST_OPERATIONS: u64 = 32_768;
 
 /// The key of the last processed row of a content key's closed entries, or `None` before the first.

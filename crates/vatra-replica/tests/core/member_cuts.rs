@@ -1,6 +1,6 @@
 //! Cuts of members that are removed, demoted or given a new root key, and the transfer of large charters.
 
-use vatra_model::charter::{Charter, CharterEpoch, Cut, MemberCut, MemberRole, OwnRevocation, Revocation};
+use vatra_model::charter::{SealingPublicKey, Charter, CharterEpoch, Cut, MemberCut, MemberRole, OwnRevocation, Revocation};
 use vatra_model::wire::Message;
 use vatra_model::{Class, EntryHash, Frontier, LogId, Seq};
 use vatra_replica::{Effect, Input};
@@ -11,7 +11,7 @@ use crate::support::*;
 const CHANGES: [fn(&mut CharterEpoch); 3] = [
     |epoch| drop(epoch.members.remove(2)),
     |epoch| epoch.members[2].role = MemberRole::Observer,
-    |epoch| (epoch.members[2].root, epoch.members[2].sealing) = (root(50).root_key(), [50; 32]),
+    |epoch| (epoch.members[2].root, epoch.members[2].sealing) = (root(50).root_key(), SealingPublicKey::new([50; _])),
 ];
 
 fn install(node: &mut Node, charter: &Charter) {

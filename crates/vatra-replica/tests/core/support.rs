@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use vatra_model::certificate::{NodeCertificate, SignedCertificate};
-use vatra_model::charter::{Charter, CharterEpoch, CharterMember, MemberRole, SignedEpoch};
+use vatra_model::charter::{SealingPublicKey, Charter, CharterEpoch, CharterMember, MemberRole, SignedEpoch};
 use vatra_model::wire::{Beacon, Hello, Message, PROTOCOL_VERSION, SignedBeacon, Want};
 use vatra_model::{
     CheckedEntry, Class, EntryHash, Frontier, Head, Hlc, Incarnation, LogId, MemberCode, MonoMs, NodeKey, Secret,
@@ -84,7 +84,7 @@ pub(crate) fn certificate(index: u8) -> SignedCertificate {
 
 pub(crate) fn charter_member(index: u8, role: MemberRole) -> CharterMember {
     let (name, root) = (format!("Centre {index}"), root(index).root_key());
-    CharterMember { code: code(index), name, role, root, sealing: [index; 32], addresses: vec![] }
+    CharterMember { code: code(index), name, role, root, sealing: SealingPublicKey::new([index; _]), addresses: vec![] }
 }
 
 /// Builds the first epoch of a charter with `members` members.

@@ -1,7 +1,7 @@
 //! Permission to write and to link, for observers, revoked nodes, unknown nodes and new members.
 
 use vatra_model::certificate::SignedCertificate;
-use vatra_model::charter::{Charter, MemberRole, Revocation};
+use vatra_model::charter::{SealingPublicKey, Charter, MemberRole, Revocation};
 use vatra_model::wire::{EntriesFrame, Message};
 use vatra_model::{Class, Frontier, Seq};
 use vatra_replica::{Cost, Effect, Event, Input, ReceivedDescriptors, Reject, SentDescriptors, Trust};
@@ -106,7 +106,7 @@ fn new_member_entries_are_skipped_until_charter_arrives() {
 #[test]
 fn new_root_entries_are_skipped_until_charter_arrives() {
     let new = next_epoch(&charter(3), 3, |epoch| {
-        (epoch.members[2].root, epoch.members[2].sealing) = (root(50).root_key(), [50; 32])
+        (epoch.members[2].root, epoch.members[2].sealing) = (root(50).root_key(), SealingPublicKey::new([50; _]))
     });
     let renewed = certificate(2).certificate().clone().sign(&root(50)).expect("names are valid");
     let config = vatra_replica::ReplicaConfig { certificate: renewed, ..bare(2, new.clone()) };
@@ -146,7 +146,7 @@ fn assert_skipped_until_charter(mut newcomer: Node, new: Charter) {
 #[test]
 fn hello_with_newer_epoch_waits_for_charter() {
     let renewed_root = next_epoch(&charter(3), 3, |epoch| {
-        (epoch.members[2].root, epoch.members[2].sealing) = (root(50).root_key(), [50; 32])
+        (epoch.members[2].root, epoch.members[2].sealing) = (root(50).root_key(), SealingPublicKey::new([50; _]))
     });
     let renewed = certificate(2).certificate().clone().sign(&root(50)).expect("names are valid");
     let hello = |of: &Charter, certificate: &SignedCertificate| hello(of, certificate, &Frontier::default());

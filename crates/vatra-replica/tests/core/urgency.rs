@@ -1,10 +1,10 @@
 //! Prioritised catch-up: a new urgent entry overtakes a backlog without being pushed, even if the backlog has few,
 //! large entries.
 
-use vatra_model::limits::{CHANGE_BYTES_MAX, ENTRY_BYTES_MAX};
+use vatra_model::limits::CHANGE_BYTES_MAX;
 use vatra_model::wire::{Message, Want};
 use vatra_model::{Class, Frontier, LogId};
-use vatra_replica::{FLASH_ENTRY_BYTES_MAX, Input};
+use vatra_replica::{BATCH_ENTRY_BYTES_MAX, FLASH_ENTRY_BYTES_MAX, Input};
 
 use crate::support::*;
 
@@ -28,7 +28,7 @@ impl SlowLink {
         for token in 0..entries as u64 {
             let changes = match class {
                 Class::Flash => vec![vec![7; FLASH_ENTRY_BYTES_MAX]],
-                _ => vec![vec![7; CHANGE_BYTES_MAX]; ENTRY_BYTES_MAX / CHANGE_BYTES_MAX],
+                _ => vec![vec![7; CHANGE_BYTES_MAX]; BATCH_ENTRY_BYTES_MAX / CHANGE_BYTES_MAX],
             };
             writer.act([Input::Publish { readers: None, token, class, changes }]);
         }

@@ -15,11 +15,11 @@ fn new_directory_is_initialised_and_reopens() {
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path().join("a/store");
     let mut directory = StoreDirectory::acquire(&dir, EngineKind::Redb).unwrap();
-    assert_eq!(format_of(&dir), "vatra store format 4\nengine redb\nstate creating\n");
+    assert_eq!(format_of(&dir), "vatra store format 5\nengine redb\nstate creating\n");
     fs::write(directory.data_path(), b"data").unwrap();
     directory.mark_complete().unwrap();
     drop(directory);
-    assert_eq!(format_of(&dir), "vatra store format 4\nengine redb\nstate complete\n");
+    assert_eq!(format_of(&dir), "vatra store format 5\nengine redb\nstate complete\n");
     StoreDirectory::acquire(&dir, EngineKind::Redb).unwrap();
     assert_eq!(fs::read(dir.join("store.redb")).unwrap(), b"data");
 }
@@ -62,7 +62,7 @@ fn unsupported_format_error_names_version_and_remedy() {
     {
         fs::write(temp.path().join("FORMAT"), text).unwrap();
         let error = StoreDirectory::acquire(temp.path(), EngineKind::Redb).unwrap_err().to_string();
-        assert!(error.contains("this version reads format 4") && error.contains("move the directory away"), "{error}");
+        assert!(error.contains("this version reads format 5") && error.contains("move the directory away"), "{error}");
         assert_eq!(format_of(temp.path()), text, "the file must be unchanged");
     }
 }

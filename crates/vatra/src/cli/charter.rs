@@ -360,7 +360,7 @@ fn show_request(member: &PublicMember, out: &mut Printer) -> anyhow::Result<Exit
     let fingerprint = member.fingerprint();
     if out.is_json() {
         out.json(&json!({
-            "code": member.code, "name": member.name, "root": member.root, "sealing": member.sealing,
+            "code": member.code, "name": member.name, "root": member.root, "sealing": hex::encode(member.sealing.id()),
             "addresses": member.addresses, "fingerprint": fingerprint,
         }))?;
         return Ok(Exit::Success);
@@ -478,7 +478,7 @@ pub(super) fn members_json(members: &[CharterMember]) -> Vec<Value> {
     let member = |member: &CharterMember| {
         json!({
             "code": member.code, "name": member.name, "role": member.role.as_str(), "root": member.root,
-            "sealing": hex::encode(member.sealing), "addresses": member.addresses,
+            "sealing": hex::encode(member.sealing.id()), "addresses": member.addresses,
             "fingerprint": fingerprint_of(member),
         })
     };

@@ -77,7 +77,7 @@ fn new(args: &NewArgs, out: &mut Printer) -> anyhow::Result<Exit> {
     let dir = args.out.display();
     if out.is_json() {
         out.json(&json!({
-            "code": public.code, "root": public.root, "sealing": public.sealing, "fingerprint": public.fingerprint(),
+            "code": public.code, "root": public.root, "sealing": hex::encode(public.sealing.id()), "fingerprint": public.fingerprint(),
         }))?;
         return Ok(Exit::Success);
     }

@@ -45,7 +45,7 @@ pub(super) fn rekey(args: &RekeyArgs, target: &Target, out: &mut Printer) -> any
     let NodeConfig { member, mut charter, .. } = NodeConfig::load(dir)?;
     let root = node_keys::load_member_keys(&args.member, member)?.root;
     let key = Key::random(KeyKind::Sealing, root.purpose())?;
-    charter.rekey(member, key.public(), &root.secret(), input::now())?;
+    charter.rekey(member, vatra_seal::public_key(key.seed()), &root.secret(), input::now())?;
     // Make the secret key durable before publishing the public key, or records could be sealed to a lost key.
     let file = args.member.join(sealing::file_name(&key));
     as_owner(&file, || key.write(&file, KeyKind::Sealing))?;

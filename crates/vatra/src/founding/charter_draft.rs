@@ -157,7 +157,7 @@ impl CharterDraft {
         self.ensure_unsigned()?;
         self.members.retain(|other| other.code != member.code);
         let index = self.members.partition_point(|other| other.code < member.code);
-        self.members.insert(index, member.to_charter(role)?);
+        self.members.insert(index, member.to_charter(role));
         Ok(())
     }
 

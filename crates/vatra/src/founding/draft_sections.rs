@@ -7,10 +7,9 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use serde::{Deserialize, Serialize};
 use vatra_model::certificate::SignedCertificate;
-use vatra_model::charter::{CharterMember, MemberCut, MemberRole, Revocation};
+use vatra_model::charter::{CharterMember, MemberCut, MemberRole, Revocation, SealingPublicKey};
 use vatra_model::{ChangeId, MemberCode, NodeKey, RootKey};
 
-use super::PublicMember;
 use super::charter_heads::DraftEntry;
 
 #[derive(Serialize, Deserialize)]
@@ -48,7 +47,7 @@ pub(super) struct DraftMember {
     code: MemberCode,
     name: String,
     root: RootKey,
-    sealing: String,
+    sealing: SealingPublicKey,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     addresses: Vec<String>,
 }
@@ -102,17 +101,17 @@ impl DraftMember {
             code: member.code,
             name: member.name.clone(),
             root: member.root,
-            sealing: hex::encode(member.sealing),
+            sealing: member.sealing.clone(),
             addresses: member.addresses.clone(),
         }
     }
 
-    pub(super) fn into_charter(self) -> anyhow::Result<CharterMember> {
+    pub(super) fn into_charter(self) -> CharterMember {
         let role = match self.role {
             DraftRole::Member => MemberRole::Member,
             DraftRole::Observer => MemberRole::Observer,
         };
         let DraftMember { code, name, root, sealing, addresses, .. } = self;
-        PublicMember { code, name, root, sealing, addresses }.to_charter(role).with_context(|| format!("member {code}"))
+        CharterMember { code, name, role, root, sealing, addresses }
     }
 }

@@ -7,7 +7,7 @@ use anyhow::Context;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use vatra_model::charter::{
-    CHARTER_BYTES_MAX, CHARTER_NAME_BYTES_MAX, CharterMember, MEMBER_ADDRESSES_MAX, MemberRole,
+    CHARTER_BYTES_MAX, CHARTER_NAME_BYTES_MAX, CharterMember, MEMBER_ADDRESSES_MAX, MemberRole, SealingPublicKey,
 };
 use vatra_model::{MemberCode, Public, RootKey};
 use vatra_node::config::keys::{Key, KeyError, KeyKind, Purpose, write_new};
@@ -45,8 +45,8 @@ pub(crate) struct PublicMember {
     pub(crate) name: String,
     /// Public root key.
     pub(crate) root: RootKey,
-    /// Public X25519 sealing key, in hexadecimal.
-    pub(crate) sealing: String,
+    /// Public sealing key.
+    pub(crate) sealing: SealingPublicKey,
     /// Initial addresses of the member's nodes. Nodes announce later address changes themselves.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) addresses: Vec<String>,
@@ -90,7 +90,7 @@ impl MemberKeys {
             code,
             name: name.to_owned(),
             root: RootKey(root.public()),
-            sealing: hex::encode(sealing.public()),
+            sealing: vatra_seal::public_key(sealing.seed()),
             addresses: addresses.iter().map(ToString::to_string).collect(),
         };
         write_new(&dir.join(PUBLIC_FILE), public.to_text()?.as_bytes(), 0o644)?;
@@ -176,15 +176,9 @@ impl PublicMember {
     }
 
     /// Converts the member to a charter entry with the given role.
-    pub(crate) fn to_charter(&self, role: MemberRole) -> anyhow::Result<CharterMember> {
-        Ok(CharterMember {
-            code: self.code,
-            name: self.name.clone(),
-            role,
-            root: self.root,
-            sealing: self.sealing_key()?,
-            addresses: self.addresses.clone(),
-        })
+    pub(crate) fn to_charter(&self, role: MemberRole) -> CharterMember {
+        let PublicMember { code, name, root, sealing, addresses } = self.clone();
+        CharterMember { code, name, role, root, sealing, addresses }
     }
 
     /// Returns the fingerprint that operators compare by telephone before trusting the file.
@@ -205,18 +199,10 @@ impl PublicMember {
 
     fn check(&self) -> anyhow::Result<()> {
         Public::new(&self.root.0).context("root")?;
-        self.sealing_key()?;
         for address in &self.addresses {
             address.parse::<DialAddress>().with_context(|| format!("addresses: {address:?}"))?;
         }
         Ok(())
-    }
-
-    fn sealing_key(&self) -> anyhow::Result<[u8; 32]> {
-        let mut key = [0; 32];
-        hex::decode_to_slice(&self.sealing, &mut key)
-            .map_err(|_| anyhow::anyhow!("sealing must be 64 hexadecimal characters"))?;
-        Ok(key)
     }
 }
 
@@ -229,11 +215,11 @@ fn fingerprint_in(comment: &str) -> Option<String> {
 
 /// Returns the fingerprint of a charter member.
 pub(crate) fn fingerprint_of(member: &CharterMember) -> String {
-    fingerprint(member.code, &member.root, &hex::encode(member.sealing))
+    fingerprint(member.code, &member.root, &member.sealing)
 }
 
 /// Returns the first 80 bits of the SHA-256 hash of the code and keys, as groups of four hexadecimal digits.
-fn fingerprint(code: MemberCode, root: &RootKey, sealing: &str) -> String {
+fn fingerprint(code: MemberCode, root: &RootKey, sealing: &SealingPublicKey) -> String {
     let digest = Sha256::digest(format!("vatra member v1 {code} {root} {sealing}"));
     let text = hex::encode(&digest[..10]);
     let groups: Vec<&str> = (0..text.len()).step_by(4).map(|start| &text[start..start + 4]).collect();

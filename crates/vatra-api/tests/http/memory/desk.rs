@@ -17,6 +17,7 @@ pub(super) fn charter() -> CharterStatus {
         name: "Ukraine, CERT-UA".to_owned(),
         role: "member".into(),
         sealing_key: "ef".repeat(32),
+        sealing_public_key: "ef".repeat(1216),
         root_key: "ab".repeat(32),
     };
     CharterStatus {

@@ -61,7 +61,7 @@ fn sink(node: &SinkAuthority, key: Option<[u8; 32]>) -> Subscription {
     node.create("soar", &mut sink, Vec::new(), &config, &node.config.api.tokens[0]);
     let mut settings = Settings::of(&sink);
     settings.sink.as_mut().unwrap().is_local = key.is_none();
-    node.sign("soar", &mut sink, settings, &config, key.map(|key| public_key(&key)));
+    node.sign("soar", &mut sink, settings, &config, key.map(|key| public_key(&key).id()));
     sink
 }
 

@@ -1,6 +1,6 @@
 //! Records of removed and demoted members, and entries whose revocation lapses.
 
-use vatra_model::charter::{CharterEpoch, Cut, MemberCut, MemberRole, OwnRevocation, Revocation};
+use vatra_model::charter::{SealingPublicKey, CharterEpoch, Cut, MemberCut, MemberRole, OwnRevocation, Revocation};
 use vatra_model::schema::enums::AlertStatus;
 use vatra_model::view::{EndReason, OwnerStatus};
 
@@ -111,7 +111,7 @@ fn lapsed_revocation_restores_records_up_to_member_cut() {
     assert_eq!(fixture.projector.state.alerts, 0);
 
     let replaced = amended(&founding(), &entries[1], |epoch| {
-        (epoch.members[1].root, epoch.members[1].sealing) = (root(9).root_key(), [9; 32]);
+        (epoch.members[1].root, epoch.members[1].sealing) = (root(9).root_key(), SealingPublicKey::new([9; _]));
     });
     let mut events = fixture.commit_chunk(&Batch { charter: Some(replaced.encode()), ..Batch::default() });
     fixture.restart(&replaced);

@@ -77,8 +77,8 @@ fn seal(api: &Api, member: MemberCode, response: impl Read, file: impl Write) ->
     let charter = api.call(ReadCharter {})?;
     let recipient = charter.members.iter().find(|recipient| recipient.code == member);
     let recipient = recipient.with_context(|| format!("--to {member}: no such member in the charter"))?;
-    let [mut key, mut founding, mut random] = [[0; 32]; 3];
-    hex::decode_to_slice(&recipient.sealing_key, &mut key)?;
+    let [mut founding, mut random] = [[0; 32]; 2];
+    let key = recipient.sealing_public_key.parse()?;
     hex::decode_to_slice(&charter.founding_hash, &mut founding)?;
     getrandom::fill(&mut random).context("failed to generate random bytes")?;
     let mut sealed = SealedWriter::new(file, &key, &founding, &random)?;
