@@ -31,7 +31,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("vatra-sinks", &["vatra-model", "vatra-api-types", "vatra-stream", "vatra-store"]),
     ("vatra-client", &["vatra-model", "vatra-api-types"]),
     ("vatra-sources", &["vatra-model", "vatra-api-types", "vatra-client", "vatra-formats", "vatra-sinks"]),
-    ("vatra-api", &["vatra-model", "vatra-api-types", "vatra-sinks", "vatra-formats", "vatra-stream", "vatra-store"]),
+    ("vatra-api", &["vatra-model", "vatra-api-types", "vatra-client", "vatra-sinks", "vatra-formats", "vatra-stream", "vatra-store"]),
     (
         "vatra-node",
         &[

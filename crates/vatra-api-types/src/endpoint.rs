@@ -51,7 +51,7 @@ pub struct Route {
 /// Access requirement of a route.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
-    /// No token is required. Used for health probes and for the login code exchange.
+    /// No token is required. Used for health probes and for signing in.
     Open,
     /// A token with at least this role is required.
     Role(Role),

@@ -212,8 +212,23 @@ routes! {
     /// Create a single-use console login code for the current token, valid for one minute
     POST "/api/v1/login-codes" READ OfferLogin {} -> LoginCode => login::create_code;
 
-    /// Exchange a login code for a token
+    /// Exchange a login code for a session
     POST "/login" OPEN Login { body: LoginBody } -> LoginToken => login::exchange_code;
+
+    /// List the ways to sign in
+    GET "/login/options" OPEN ReadLoginOptions {} -> LoginOptions => login::options;
+
+    /// Start a sign-in at the identity provider
+    POST "/login/oidc" OPEN BeginSso {} -> SsoRedirect => login::begin_sso;
+
+    /// Complete a sign-in at the identity provider, and set the session cookie
+    POST "/login/oidc/callback" OPEN CompleteSso { body: SsoCallback } -> SessionEnd => login::complete_sso;
+
+    /// End the current session
+    DELETE "/api/v1/session" READ SignOut {} -> SessionEnd => login::sign_out;
+
+    /// Revoke a token, or the sessions of a person, at every node of this site
+    POST "/api/v1/token-revocations" ADMINISTER RevokeToken { body: RevokeTokenBody } -> TokenRevocation => login::revoke;
 
     /// Stream events as server-sent events
     GET "/api/v1/stream" READ FollowStream { query: StreamParameters }
@@ -415,11 +430,12 @@ mod tests {
         let mut seen = BTreeSet::new();
         for Route { method, path, access, operation, .. } in ROUTES {
             assert!(seen.insert((path, method.as_str())), "duplicate route {method} {path}");
-            let is_open = matches!(operation, Operation::Live | Operation::Ready | Operation::Login);
+            let is_open = matches!(operation, Operation::Live | Operation::Ready) || path.starts_with("/login");
             assert_eq!(*access == Access::Open, is_open, "{path}");
             let is_allowed_for_subscribers = matches!(
                 operation,
                 Operation::OfferLogin
+ | Operation::SignOut
                     | Operation::AcknowledgeStream
                     | Operation::LookUpIndicators
                     | Operation::ExtractIndicators

@@ -55,7 +55,7 @@ declare global {
   > & {
     query?: QueryOf<M, P>;
     body?: BodyOf<M, P>;
-    headers?: { 'If-Match'?: string | null; 'Idempotency-Key'?: string };
+    headers?: { 'If-Match'?: string | null; 'Idempotency-Key'?: string; Authorization?: string };
     timeoutMs?: number;
   };
 

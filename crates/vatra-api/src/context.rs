@@ -22,11 +22,12 @@ use vatra_stream::Hub;
 
 use crate::feed_cache::FeedCache;
 use crate::inbox::InboxStorage;
-use crate::middleware::auth::{Authenticator, Token};
+use crate::middleware::auth::{AccessConfig, AccessState, Authenticator, wall};
 use crate::middleware::body::{check_content_encoding, check_content_length, collect_body};
 use crate::middleware::cors::AllowedOrigins;
 use crate::middleware::login_codes::LoginCodes;
 use crate::middleware::metrics::ApiMetrics;
+use crate::middleware::oidc::Provider;
 use crate::middleware::pool::{Pool, Reservation};
 use crate::service::{Caller, Readiness, Service};
 
@@ -36,8 +37,10 @@ use crate::service::{Caller, Readiness, Service};
 /// about half of a limit, and less while other tokens are using it. Requests beyond that share receive 503.
 #[derive(Clone, Debug)]
 pub struct ApiConfig {
-    /// Accepted bearer tokens. If empty, only routes that require no role are accessible.
-    pub tokens: Vec<Token>,
+    /// Accepted credentials. Without any, only routes that require no role are accessible.
+    pub access: AccessConfig,
+    /// File that holds the [`AccessState`]. If `None`, sessions end when the process does.
+    pub access_file: Option<PathBuf>,
     /// Web origins allowed to call the API, such as `https://console.example`.
     ///
     /// Requests from any other foreign origin are rejected. Requests without an `Origin` header are not affected.
@@ -74,7 +77,8 @@ pub struct ApiConfig {
 impl Default for ApiConfig {
     fn default() -> ApiConfig {
         ApiConfig {
-            tokens: Vec::new(),
+            access: AccessConfig::default(),
+            access_file: None,
             origins: Vec::new(),
             inbox: "inbox".into(),
             allowlist: Arc::default(),
@@ -111,8 +115,10 @@ impl<S: Service> Api<S> {
     /// `/metrics`.
     #[must_use]
     pub fn new(service: S, hub: Hub, config: ApiConfig, metrics: ApiMetrics, registry: Arc<Registry>) -> Api<S> {
-        let (tokens, origins) = (config.tokens, config.origins);
-        let config = ApiConfig { tokens: Vec::new(), origins: Vec::new(), ..config };
+        let saved = config.access_file.as_deref().map(AccessState::read).transpose();
+        let saved = saved.inspect_err(|error| tracing::warn!(%error, "failed to read the sessions; users must sign in again"));
+        let (access, origins) = (config.access, config.origins);
+        let config = ApiConfig { access: AccessConfig::default(), origins: Vec::new(), ..config };
         let rate = Rate {
             per_second: config.token_requests_per_second.into(),
             burst: config.token_requests_burst.max(1).into(),
@@ -130,7 +136,9 @@ impl<S: Service> Api<S> {
             shared: Arc::new(ApiState {
                 service,
                 hub,
-                authenticator: Authenticator::new(&tokens, rate),
+                authenticator: Authenticator::new(access, saved.ok().flatten().unwrap_or_default(), rate),
+                provider: Provider::new(),
+                saving: Arc::default(),
                 origins: AllowedOrigins::new(origins),
                 logins: LoginCodes::default(),
                 inbox: Arc::new(InboxStorage::new(config.inbox.clone())),
@@ -148,13 +156,13 @@ impl<S: Service> Api<S> {
         }
     }
 
-    /// Applies the tokens, origins, allowlist and bundle size limit of `config`, and the hub's current subscriber limit, without a
+    /// Applies the credentials, origins, allowlist and bundle size limit of `config`, and the hub's current subscriber limit, without a
     /// restart.
     ///
     /// Streams opened with a token that was removed or changed are closed. All other settings are ignored.
     pub fn reconfigure(&self, config: ApiConfig) {
         let shared = &self.shared;
-        shared.authenticator.set_tokens(&config.tokens);
+        shared.authenticator.configure(config.access);
         shared.origins.set(config.origins);
         let mut allowlist = shared.allowlist.lock();
         if allowlist.1 != config.allowlist {
@@ -162,6 +170,16 @@ impl<S: Service> Api<S> {
         }
         shared.bundle_bytes_max.store(config.bundle_bytes_max, Ordering::Relaxed);
         shared.pools.subscribers.set_max(shared.hub.subscribers_max());
+    }
+
+    /// Closes the streams of expired tokens and sessions, and saves the [`AccessState`], every second. Never returns.
+    pub async fn maintain_access(self) {
+        let mut ticks = tokio::time::interval(Duration::from_secs(1));
+        loop {
+            ticks.tick().await;
+            self.shared.authenticator.remove_expired(wall());
+            self.shared.save_access_state().await;
+        }
     }
 
     /// Returns the node's readiness. Probes are unauthenticated and not rate limited, so the result is cached.
@@ -197,6 +215,9 @@ pub(crate) struct ApiState<S> {
     pub(crate) large_groups: Semaphore,
     pub(crate) authenticator: Authenticator,
     pub(crate) logins: LoginCodes,
+    pub(crate) provider: Provider,
+    /// Held while the access file is written.
+    saving: Arc<tokio::sync::Mutex<()>>,
     pub(crate) inbox: Arc<InboxStorage>,
     /// Serialises the submission, release and rejection of drafts in the inbox.
     pub(crate) decisions: Arc<Semaphore>,
@@ -204,6 +225,29 @@ pub(crate) struct ApiState<S> {
     pub(crate) feeds: FeedCache,
     /// The allowlist of the blocklists, after the number of times that it has been replaced.
     pub(crate) allowlist: Mutex<(u64, Arc<Allowlist>)>,
+}
+
+impl<S> ApiState<S> {
+    /// Writes the access file if its content has changed. Waits at most a second, so that a stalled disk does not prevent
+    /// a sign-in.
+    pub(crate) async fn save_access_state(&self) {
+        let Some(path) = self.config.access_file.clone() else { return };
+        let save = async {
+            let guard = self.saving.clone().lock_owned().await;
+            let state = self.authenticator.take_changed_state()?;
+            let write = move || {
+                let _guard = guard;
+                let bytes = serde_json::to_vec(&state).map_err(std::io::Error::from);
+                if let Err(error) = bytes.and_then(|bytes| vatra_store::replace_file(&path, &bytes)) {
+                    // An outdated file would revive the sessions that have ended since.
+                    let is_removed = std::fs::remove_file(&path).is_ok();
+                    tracing::warn!(%error, is_removed, "failed to save the sessions");
+                }
+            };
+            tokio::task::spawn_blocking(write).await.ok()
+        };
+        let _continues_in_background = tokio::time::timeout(Duration::from_secs(1), save).await;
+    }
 }
 
 /// Resource pools that are shared fairly between clients.

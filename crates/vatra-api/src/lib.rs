@@ -17,7 +17,8 @@
 //! 1. Register the metrics with [`ApiMetrics::register`].
 //! 2. Call [`Api::new`] with the service, the event hub from `vatra-stream` and the configuration.
 //! 3. Call [`serve`] with a bound listener and, optionally, a [`Tls`] configuration.
-//! 4. Call [`Api::reconfigure`] on a clone to apply new tokens or origins while serving.
+//! 4. Spawn [`Api::maintain_access`], which ends expired sessions.
+//! 5. Call [`Api::reconfigure`] on a clone to apply new tokens or origins while serving.
 //!
 //! # Example
 //!
@@ -35,19 +36,14 @@
 //! use vatra_stream::Hub;
 //!
 //! async fn run(node: impl Service, hub: Hub, secret: &str) -> Result<(), Box<dyn std::error::Error>> {
-//!     let token = Token {
-//!         name: "siem".to_owned(),
-//!         sha256: Sha256::digest(secret).into(),
-//!         role: Role::Subscriber,
-//!         clearance: Tlp::Green,
-//!         may_address: None,
-//!         exercises: false,
-//!     };
-//!     let config = ApiConfig { tokens: vec![token], ..ApiConfig::default() };
+//!     let token = Token::new("siem", Sha256::digest(secret).into(), Role::Subscriber, Tlp::Green);
+//!     let mut config = ApiConfig::default();
+//!     config.access.tokens.push(token);
 //!
 //!     let mut registry = Registry::default();
 //!     let metrics = ApiMetrics::register(&mut registry);
 //!     let api = Api::new(node, hub, config, metrics, Arc::new(registry));
+//!     tokio::spawn(api.clone().maintain_access());
 //!
 //!     let listener = TcpListener::bind("127.0.0.1:4101")?;
 //!     let stop = async {
@@ -79,8 +75,9 @@ mod server;
 
 pub use context::{Api, ApiConfig};
 pub use middleware::audit::request_source;
-pub use middleware::auth::Token;
+pub use middleware::auth::{AccessConfig, AccessState, NAME_CHARS_MAX, Session, Token, is_valid_name};
 pub use middleware::metrics::ApiMetrics;
+pub use middleware::oidc::{GroupRule, OidcConfig};
 pub use openapi::document as openapi_document;
 pub use server::{ServeError, ServerConfig, Tls, TlsFiles, serve};
 pub use service::*;

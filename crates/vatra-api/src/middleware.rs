@@ -7,4 +7,5 @@ pub(crate) mod connections;
 pub(crate) mod cors;
 pub(crate) mod login_codes;
 pub(crate) mod metrics;
+pub(crate) mod oidc;
 pub(crate) mod pool;

@@ -3,7 +3,7 @@
 use std::marker::PhantomData;
 
 use axum::body::Body;
-use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
+use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE, SET_COOKIE};
 use axum::http::{HeaderName, HeaderValue, StatusCode};
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
@@ -45,7 +45,11 @@ impl<T> Reply<T> {
     }
 
     pub(crate) fn with_header(mut self, name: HeaderName, value: impl TryInto<HeaderValue>) -> Reply<T> {
-        self.0.headers_mut().extend(value.try_into().ok().map(|value| (name, value)));
+        if let Ok(value) = value.try_into() {
+            // Unlike other headers, each cookie needs a line of its own.
+            let headers = self.0.headers_mut();
+            if name == SET_COOKIE { _ = headers.append(name, value) } else { _ = headers.insert(name, value) }
+        }
         self
     }
 

@@ -11,6 +11,7 @@ mod file;
 pub mod keys;
 mod kind;
 mod mesh;
+mod oidc;
 #[cfg(test)]
 mod reference;
 pub(crate) mod retired_keys;
@@ -20,18 +21,19 @@ mod source;
 mod tokens;
 mod values;
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use vatra_api::Tls;
+use vatra_api::{OidcConfig, Tls};
 use vatra_formats::export::blocklist::Allowlist;
 use vatra_model::certificate::{NodeCertificate, SignedCertificate};
 use vatra_model::charter::{CHARTER_BYTES_MAX, Charter};
 use vatra_model::schema::enums::Tlp;
-use vatra_model::{MemberCode, NodeKey};
+use vatra_model::{MemberCode, NodeKey, WallMs};
 use vatra_sinks::Destination;
 use vatra_transport::DialAddress;
 
@@ -54,6 +56,12 @@ pub const CONFIG_FILE: &str = "node.toml";
 pub const TOKENS_FILE: &str = "tokens.toml";
 /// Name of the file that contains the initial admin token, written once by `vatra node init`.
 pub const ADMIN_TOKEN_FILE: &str = "admin.token";
+/// Name of the file with the token for health checks, reloads and backups. The node replaces it at every start.
+pub const HELPER_TOKEN_FILE: &str = "helper.token";
+/// Name under which that token appears in logs.
+pub(crate) const HELPER_TOKEN_NAME: &str = "local helper";
+/// Name of the file with the open sessions and the last use of each token.
+pub const ACCESS_FILE: &str = "access.json";
 /// Default name of the node's key file.
 pub const KEY_FILE: &str = "node.key";
 /// Default name of the charter file.
@@ -113,6 +121,20 @@ pub struct ApiConfig {
     pub tokens: Vec<TokenConfig>,
     /// Web origins allowed to make cross-origin (CORS) requests.
     pub origins: Vec<String>,
+    /// The identity provider, if single sign-on is enabled.
+    pub oidc: Option<Arc<OidcConfig>>,
+    /// Lifetime of a console session in hours.
+    pub session_hours: u32,
+    /// The names that the site has revoked. Set only in a running node.
+    pub revoked: BTreeMap<String, WallMs>,
+}
+
+impl ApiConfig {
+    /// Removes the tokens that the site has revoked, so that they are treated like tokens that were deleted.
+    pub(crate) fn apply_revocations(&mut self, revoked: BTreeMap<String, WallMs>) {
+        self.tokens.retain(|token| !token.is_revoked(&revoked));
+        self.revoked = revoked;
+    }
 }
 
 /// Settings of the `[api.tls]` or `[mesh.tls]` section.
@@ -145,6 +167,17 @@ pub struct TokenConfig {
     pub may_address: Option<Vec<MemberCode>>,
     /// Whether TAXII and the feeds serve exercises to the client instead of real data.
     pub exercises: bool,
+    /// Time at which the token was created, if it is known.
+    pub created: Option<WallMs>,
+    /// Time from which the token is rejected, if any.
+    pub expires: Option<WallMs>,
+}
+
+impl TokenConfig {
+    /// Returns whether `revoked` lists this token's name with a time at or after its creation.
+    pub fn is_revoked(&self, revoked: &BTreeMap<String, WallMs>) -> bool {
+        revoked.get(&self.name).is_some_and(|at| self.created <= Some(*at))
+    }
 }
 
 /// Settings of the `[store]` section.

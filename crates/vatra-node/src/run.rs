@@ -107,7 +107,7 @@ fn build_runtime(name: &str) -> anyhow::Result<Runtime> {
 }
 
 async fn serve(
-    config: NodeConfig,
+    mut config: NodeConfig,
     version: &'static str,
     log: LogControl,
     api_runtime: Handle,
@@ -125,6 +125,7 @@ async fn serve(
     // Install this handler early, because SIGHUP would otherwise terminate the process.
     let hangup = signal(SignalKind::hangup())?;
     let listeners = api::bind(&config.api)?;
+    let helper = api::create_helper_token(&config);
     let (mesh, events) = start_mesh(&config).await?;
     let mut registry = Registry::default();
     if let Err(error) = crash_marker::install_abort_handler(&crash_marker_path(&config)) {
@@ -139,19 +140,23 @@ async fn serve(
     };
     crate::maintenance::remove_snapshots(&config);
     node.shared.serials.wait_for_first_block().await;
+    // Subscribe before reading, so that no revocation is missed.
+    let revocations = node.shared.site.token_revocations();
+    config.api.apply_revocations(node.shared.site.read(|state| state.revoked_tokens.clone()));
     let config = Arc::new(config);
     let running = watch::Sender::new(config.clone());
     let (reloads, reload_requests) = mpsc::channel(reload::QUEUE_MAX);
-    let api = ApiTask::start(&api_runtime, &node, &running, reloads, listeners, registry);
+    let api = ApiTask::start(&api_runtime, &node, &running, reloads, listeners, helper.as_ref(), registry);
     let reloader = Reloader {
         shared: node.shared.clone(),
         origin_rate: node.origin_rate.clone(),
         api: api.api.clone(),
         hub: api.hub.clone(),
         log,
+        helper,
         config: running,
     };
-    let reloader = tokio::spawn(reloader.run(hangup, reload_requests));
+    let reloader = tokio::spawn(reloader.run(hangup, reload_requests, revocations));
     tracing::info!(
         node = config.name,
         member = %config.member,

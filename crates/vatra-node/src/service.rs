@@ -31,6 +31,7 @@ pub(crate) mod source;
 mod sources;
 mod status;
 mod subscriptions;
+mod token_revocations;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -391,6 +392,10 @@ impl MaintenanceService for NodeService {
         let (reply, response) = oneshot::channel();
         self.inner.reloads.send(reply).await.map_err(|_| shutdown_error())?;
         response.await.unwrap_or_else(|_| Err(shutdown_error()))
+    }
+
+    async fn revoke_token(&self, name: String) -> Result<WallMs, ServiceError> {
+        self.revoke_for_site(name).await
     }
 
     async fn write_snapshot(&self) -> Result<(), ServiceError> {

@@ -32,8 +32,11 @@ fn certificates(pem: &str) -> Vec<CertificateDer<'static>> {
     CertificateDer::pem_slice_iter(pem.as_bytes()).flatten().collect()
 }
 
-/// Builds the configuration from the settings of the same names. Without `ca` and `pin`, it trusts the system's roots.
-pub(crate) fn client_config(
+/// Builds a TLS client configuration from the sink settings of the same names. Without `ca` and `pin`, it trusts the system's roots.
+///
+/// # Errors
+/// Fails if a certificate, key or fingerprint is malformed.
+pub fn client_config(
     ca: Option<&str>,
     pin: Option<&str>,
     certificate: Option<&str>,

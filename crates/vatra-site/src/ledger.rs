@@ -45,6 +45,8 @@ pub(crate) struct Ledger {
     pub(crate) subscriptions: watch::Sender<()>,
     /// A notification that an origin was quarantined or released.
     pub(crate) quarantine: watch::Sender<()>,
+    /// A notification that a token was revoked.
+    pub(crate) revoked_tokens: watch::Sender<()>,
     /// Number of changes that must be saved promptly.
     changed: watch::Sender<u64>,
     /// The value of `changed` at the last save, or `u64::MAX` while saving fails.
@@ -66,7 +68,7 @@ impl Ledger {
     pub(crate) fn merge(&self, other: &SiteState) -> Changes {
         let changes = self.state.write().merge(other);
         self.has_progress.fetch_or(changes.progress, Ordering::Relaxed);
-        if changes.counters || changes.claims || changes.definitions || changes.quarantine {
+        if changes.counters || changes.claims || changes.definitions || changes.quarantine || changes.revoked_tokens {
             self.changed.send_modify(|count| *count += 1);
         }
         if changes.definitions {
@@ -74,6 +76,9 @@ impl Ledger {
         }
         if changes.quarantine {
             self.quarantine.send_replace(());
+        }
+        if changes.revoked_tokens {
+            self.revoked_tokens.send_replace(());
         }
         if changes.claims {
             self.claims.send_modify(|count| *count += 1);

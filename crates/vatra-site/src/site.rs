@@ -374,6 +374,22 @@ impl Site {
         timeout(SAVE_TIMEOUT, self.shared.ledger.flushed()).await.unwrap_or(false)
     }
 
+    /// Revokes the tokens named `name` that were created up to `at`. Returns whether the revocation is durable.
+    ///
+    /// Needs no quorum, like [`Site::set_quarantine_rule`].
+    pub async fn revoke_token(&self, name: String, at: vatra_model::WallMs) -> bool {
+        let mut fragment = SiteState::default();
+        fragment.revoked_tokens.insert(name, at);
+        self.shared.ledger.merge(&fragment);
+        timeout(SAVE_TIMEOUT, self.shared.ledger.flushed()).await.unwrap_or(false)
+    }
+
+    /// Returns a receiver that is notified when a token is revoked.
+    #[must_use]
+    pub fn token_revocations(&self) -> watch::Receiver<()> {
+        self.shared.ledger.revoked_tokens.subscribe()
+    }
+
     /// Returns a receiver that is notified when an origin is quarantined or released.
     #[must_use]
     pub fn quarantine_changes(&self) -> watch::Receiver<()> {

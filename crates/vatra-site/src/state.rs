@@ -16,6 +16,8 @@ use vatra_model::{RecordId, WallMs};
 pub(crate) use self::merge::{Changes, Scope};
 pub use self::quarantine::{QUARANTINE_LOGS_MAX, QUARANTINES_MAX, QuarantineRule, QuarantinedOrigin};
 
+/// Maximum number of token names that a node revokes for its site. Concurrent revocations may double it.
+pub const REVOKED_TOKENS_MAX: usize = 1024;
 /// Duration of a claim unless it is renewed, in milliseconds: one 12-hour shift.
 pub const CLAIM_MS: u64 = 12 * 3_600_000;
 /// Maximum number of concurrent claims.
@@ -220,6 +222,8 @@ pub struct SiteState {
     last_token: u64,
     /// The latest decision about each origin that has been in quarantine.
     pub(crate) quarantine: BTreeMap<QuarantinedOrigin, QuarantineRule>,
+    /// The names of revoked API tokens, each with the time up to which tokens of that name are void.
+    pub revoked_tokens: BTreeMap<String, WallMs>,
 }
 
 impl SiteState {

@@ -1,7 +1,9 @@
-//! One-time login codes, which sign a browser in without the user copying a token.
+//! Console sign-in with a one-time code or through an identity provider, and the revocation of tokens.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use vatra_model::WallMs;
+use vatra_model::schema::string_schemas::Line;
 
 /// A one-time code that signs a browser in to the console.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
@@ -12,7 +14,7 @@ pub struct LoginCode {
     pub valid_for_seconds: u64,
 }
 
-/// Request to exchange a login code for a token.
+/// Request to exchange a login code for a session.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct LoginBody {
@@ -24,6 +26,60 @@ pub struct LoginBody {
 /// Result of a successful login.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct LoginToken {
-    /// Bearer token of the client that requested the code.
+    /// Secret of the new session. It is sent like a bearer token, and has the permissions of the token that requested
+    /// the code.
     pub token: String,
+    /// Time at which the session ends.
+    pub expires: WallMs,
+}
+
+/// The ways to sign in, other than with a token.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+pub struct LoginOptions {
+    /// URL under which the console offers single sign-on, or `null` if it is not configured.
+    pub sso_console_url: Option<String>,
+    /// Whether the request has the cookie of an open session.
+    pub is_signed_in: bool,
+}
+
+/// The start of a sign-in at the identity provider.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct SsoRedirect {
+    /// URL to open in the browser.
+    pub url: String,
+}
+
+/// The query parameters with which the identity provider has sent the browser back.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct SsoCallback {
+    /// The authorization code.
+    pub code: String,
+    /// The `state` of the sign-in.
+    pub state: String,
+}
+
+/// The end of a session.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct SessionEnd {
+    /// Time at which the session ends or has ended, or `null` if the client has a token instead of a session.
+    pub expires: Option<WallMs>,
+}
+
+/// Request to revoke a token at every node of the site.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RevokeTokenBody {
+    /// Name of the token, or `sso:NAME` for the sessions of a person. At most 64 characters.
+    #[schemars(with = "Line")]
+    pub name: String,
+}
+
+/// A revocation that applies at every node of the site.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct TokenRevocation {
+    /// The revoked name.
+    pub name: String,
+    /// Tokens and sessions of this name that were created up to this time are rejected.
+    pub revoked: WallMs,
 }

@@ -160,6 +160,12 @@ function reportDisconnect() {
   wasDisconnected = isDisconnected;
 }
 
+/** Raises an alarm for a session that has ended, since the console shows no alerts until somebody signs in again. */
+export function reportSignedOut() {
+  playTone();
+  notify(t('login.pageTitle'), location.hash, { body: t('login.expired'), tag: 'loss', requireInteraction: true });
+}
+
 /** Repeats the alarms for escalated items and for a lost connection, once per `ESCALATION_MS`. */
 export function remind() {
   reportDisconnect();

@@ -1,4 +1,4 @@
-// HTTP client for the node's API. The token is sent in a header, never in a URL.
+// HTTP client for the node's API. The session secret is sent in a header or a cookie, never in a URL.
 
 import { t } from './i18n.js';
 import { setClock } from './time.js';
@@ -21,6 +21,9 @@ const TRANSFER_TIMEOUT_MS = 15 * 60000;
  * @property {number} [timeoutMs]
  */
 
+/** Stands for the secret of a single sign-on session, which is in a cookie that scripts cannot read. */
+export const COOKIE = 'cookie';
+
 /** @type {string | null} */
 let token = null;
 let onUnauthorized = () => {};
@@ -33,6 +36,12 @@ let onUnauthorized = () => {};
 export function authorize(value, onRejected = () => {}) {
   token = value;
   onUnauthorized = onRejected;
+}
+
+/** @returns {Record<string, string>} */
+function authHeaders() {
+  if (token === COOKIE) return { 'Vatra-Session': '1' };
+  return token ? { Authorization: `Bearer ${token}` } : {};
 }
 
 /**
@@ -83,7 +92,7 @@ const toSentence = text => `${text.replace(/^./, letter => letter.toUpperCase())
 function urlOf(path, { id = '', query = {} }) {
   const parameters = Object.entries(query).filter(([, value]) => value !== undefined);
   const search = new URLSearchParams(parameters.map(([name, value]) => [name, String(value)])).toString();
-  const root = path === '/login' ? '' : ROOT;
+  const root = path.split('/')[1] === 'login' ? '' : ROOT;
   return `${root}${path.replace(/\{\w+\}/, encodeURIComponent(id))}${search && `?${search}`}`;
 }
 
@@ -101,9 +110,9 @@ async function send(method, url, { body, headers = {} }, signal) {
       method,
       signal,
       cache: 'no-store',
-      credentials: 'omit',
+      credentials: 'same-origin',
       headers: {
-        ...(token && { Authorization: `Bearer ${token}` }),
+        ...authHeaders(),
         ...(body && { 'Content-Type': 'application/json' }),
         ...headers,
       },
@@ -151,7 +160,7 @@ export const sendFile = (id, query, content, onProgress) =>
   new Promise((resolve, reject) => {
     const [transfer, sentToken] = [new XMLHttpRequest(), token];
     transfer.open('POST', urlOf('/alerts/{id}/attachments', { id, query }));
-    transfer.setRequestHeader('Authorization', `Bearer ${token}`);
+    for (const [name, value] of Object.entries(authHeaders())) transfer.setRequestHeader(name, value);
     transfer.setRequestHeader('Content-Type', content.type || 'application/octet-stream');
     Object.assign(transfer, { responseType: 'json', timeout: TRANSFER_TIMEOUT_MS });
     transfer.upload.onprogress = event => onProgress(event.loaded);

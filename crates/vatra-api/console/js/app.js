@@ -2,9 +2,9 @@
 
 import state, { currentUser, hasRole, subscribe } from './state.js';
 import { h, kbd, required, setChildren, svg } from './dom.js';
-import { alarmState, openAlarmSettings, raiseAlarms, remind, resumeAudioOnInput } from './alarm.js';
+import { alarmState, openAlarmSettings, raiseAlarms, remind, reportSignedOut, resumeAudioOnInput } from './alarm.js';
 import { openAlert } from './alert.js';
-import { NetworkError, messageOf } from './api.js';
+import { COOKIE, NetworkError, messageOf, request } from './api.js';
 import { attentionItems } from './attention.js';
 import { shortcutOf } from './keyboard.js';
 import { openBoard } from './board.js';
@@ -20,7 +20,7 @@ import { markPrintedPages } from './marking.js';
 import { openMesh } from './mesh.js';
 import { getPreference, setPreference } from './preferences.js';
 import { openRoster } from './roster.js';
-import { expireSession, savedToken, signIn, signInWithCode, signOut, takeLoginCode } from './session.js';
+import { beginSso, expireSession, savedToken, signIn, signInWithCode, signInWithSso, signInWithToken, signOut, takeLoginCode, takeSsoResponse } from './session.js';
 import { renderStatusBar } from './status-bar.js';
 import { formatTime, now, pad } from './time.js';
 import { toast } from './toast.js';
@@ -132,7 +132,7 @@ function renderHeader() {
       {
         class: 'quiet',
         onclick: () => {
-          signOut();
+          signOut().catch(error => error instanceof NetworkError && renderLogin(t('login.signOutFailed')));
           renderLogin();
         },
       },
@@ -206,8 +206,13 @@ function renderLogin(problem) {
   /** @param {Event} event */
   const submit = event => {
     event.preventDefault();
-    open(signIn(field.value.trim(), onExpired));
+    open(signInWithToken(field.value.trim(), onExpired));
   };
+  const heading = h('h1', t('app.name'));
+  request('GET', '/login/options').then(
+    ({ data }) => data.sso_console_url && heading.after(ssoButton(data.sso_console_url)),
+    () => {},
+  );
   main.className = 'login';
   setChildren(
     main,
@@ -215,7 +220,7 @@ function renderLogin(problem) {
       'form',
       { onsubmit: submit },
       h('img', { src: 'mark.svg', alt: '', width: 40, height: 40 }),
-      h('h1', t('app.name')),
+      heading,
       h('label', { for: 'token' }, t('login.token')),
       field,
       problem && h('p', { class: 'problem', role: 'alert' }, problem),
@@ -227,7 +232,20 @@ function renderLogin(problem) {
   field.focus();
 }
 
+/** @param {string} consoleUrl */
+function ssoButton(consoleUrl) {
+  const onclick = () => beginSso(consoleUrl).catch(error => renderLogin(messageOf(error)));
+  return h('button', { id: 'sso', type: 'button', class: 'primary', onclick }, t('login.sso'));
+}
+
+/** Uses the single sign-on session of another tab, if there is one. */
+async function joinSession() {
+  const options = await request('GET', '/login/options').catch(() => null);
+  if (options?.data.is_signed_in && !state.me) open(signIn(COOKIE, onExpired));
+}
+
 function onExpired() {
+  reportSignedOut();
   expireSession();
   renderLogin(t('login.expired'));
 }
@@ -338,7 +356,11 @@ setInterval(() => {
 document.documentElement.lang = LOCALE;
 setChildren(required(document.querySelector('.skip')), t('app.skipLink'));
 setTheme(getPreference('theme') ?? 'auto');
-const [code, token] = [takeLoginCode(), savedToken()];
-if (code) open(signInWithCode(code, onExpired));
+const [code, response, token] = [takeLoginCode(), takeSsoResponse(), savedToken()];
+if (response) open(signInWithSso(response, onExpired));
+else if (code) open(signInWithCode(code, onExpired));
 else if (token) open(signIn(token, onExpired));
-else renderLogin();
+else {
+  renderLogin();
+  joinSession();
+}

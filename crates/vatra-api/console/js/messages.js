@@ -45,6 +45,9 @@ export const MESSAGES = {
   'login.pageTitle': 'Sign in · Vatra',
   'login.token': 'API token',
   'login.submit': 'Sign in',
+  'login.sso': 'Sign in with single sign-on',
+  'login.ssoRefused': 'The identity provider refused the sign-in ({error}).',
+  'login.signOutFailed': 'The node did not respond, so your session may still be open.',
   'login.help':
     'The token is stored in this tab only. Sign out before you leave. To sign in without a token, run {command}.',
   'login.invalidToken': 'Invalid token.',

@@ -1,11 +1,13 @@
-// Sign-in with a token or a one-time login code. The session lasts as long as the tab.
+// Sign-in with a token, a one-time login code or an identity provider. Each opens a session that expires.
+// A token is only exchanged for a session, and is never stored.
 
-import { ApiError, authorize, request } from './api.js';
+import { ApiError, COOKIE, authorize, request } from './api.js';
 import { t } from './i18n.js';
 import { start, stop } from './live-updates.js';
 import { clearItems, loadItem, removeItem, saveItem } from './session-storage.js';
 
 const TOKEN_KEY = 'token';
+const VIEW_KEY = 'view';
 
 /** Returns the code from `#login=CODE`, or null. Removes it from the URL and the browser history. */
 export function takeLoginCode() {
@@ -14,11 +16,11 @@ export function takeLoginCode() {
   return code;
 }
 
-/** Returns the token that this tab used before it was reloaded, or null. */
+/** Returns the session that this tab used before it was reloaded, or null. */
 export const savedToken = () => /** @type {string | null} */ (loadItem(TOKEN_KEY));
 
 /**
- * Signs in, or throws an error with a message for the user. `onExpired` runs if the token is rejected later.
+ * Resumes a session, or throws an error with a message for the user. `onExpired` runs if it is rejected later.
  * @param {string} token
  * @param {() => void} onExpired
  */
@@ -32,8 +34,53 @@ export async function signIn(token, onExpired) {
     authorize(null);
     if (!(error instanceof ApiError && error.status === 401)) throw error;
     removeItem(TOKEN_KEY);
+    throw new Error(t('login.expired'), { cause: error });
+  }
+}
+
+/**
+ * @param {string} token
+ * @param {() => void} onExpired
+ */
+export async function signInWithToken(token, onExpired) {
+  let code;
+  try {
+    code = (await request('POST', '/login-codes', { headers: { Authorization: `Bearer ${token}` } })).data.code;
+  } catch (error) {
+    if (!(error instanceof ApiError && error.status === 401)) throw error;
     throw new Error(t('login.invalidToken'), { cause: error });
   }
+  await signInWithCode(code, onExpired);
+}
+
+/**
+ * Sends the browser to the identity provider.
+ * @param {string} consoleUrl The address to which the provider returns. The cookies must be set for its origin.
+ */
+export async function beginSso(consoleUrl) {
+  if (new URL(consoleUrl).origin !== location.origin) return location.assign(consoleUrl);
+  saveItem(VIEW_KEY, location.hash);
+  location.assign((await request('POST', '/login/oidc')).data.url);
+}
+
+/** Returns the response of the identity provider, or null. Removes it from the URL and the browser history. */
+export function takeSsoResponse() {
+  const response = new URLSearchParams(location.search);
+  if (!response.has('code') && !response.has('error')) return null;
+  history.replaceState(null, '', `${location.pathname}${loadItem(VIEW_KEY) || '#/board'}`);
+  return response;
+}
+
+/**
+ * @param {URLSearchParams} response
+ * @param {() => void} onExpired
+ */
+export async function signInWithSso(response, onExpired) {
+  const [code, state] = [response.get('code'), response.get('state') ?? ''];
+  // Anybody can link to this page, so show only an error code, not the free text that accompanies it.
+  if (!code) throw new Error(t('login.ssoRefused', { error: response.get('error')?.match(/^\w{0,40}/)?.[0] ?? '' }));
+  await request('POST', '/login/oidc/callback', { body: { code, state } });
+  await signIn(COOKIE, onExpired);
 }
 
 /**
@@ -53,13 +100,16 @@ export async function signInWithCode(code, onExpired) {
   await signIn(token, onExpired);
 }
 
+/** Ends the session. The tab forgets it at once, and the result rejects if the node could not be reached. */
 export function signOut() {
   stop();
+  const ended = request('DELETE', '/session');
   authorize(null);
   clearItems();
+  return ended;
 }
 
-/** Ends a session whose token was rejected. Drafts are kept for the next sign-in. */
+/** Ends a session that the node has rejected. Drafts are kept for the next sign-in. */
 export function expireSession() {
   stop();
   authorize(null);

@@ -1,10 +1,14 @@
-//! Bearer token authentication and per-token rate limiting.
+//! Authentication of tokens and sessions, and their rate limits.
 //!
-//! Only the SHA-256 hash of each token is stored. A token has a role and a TLP clearance.
+//! Only the SHA-256 hash of each token and session secret is stored. Each has a role and a TLP clearance.
 
+mod sessions;
+
+use std::collections::{BTreeMap, HashMap};
 use std::fmt;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use axum::http::Uri;
 use axum::http::header::{AUTHORIZATION, HeaderMap};
@@ -12,17 +16,27 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use parking_lot::{Mutex, RwLock};
 use sha2::{Digest as _, Sha256};
-use subtle::{Choice, ConditionallySelectable as _, ConstantTimeEq as _};
 use tokio::sync::watch;
+use vatra_api_types::routes::Operation;
 use vatra_api_types::{Problem, Query, Role};
 use vatra_model::pacing::{Rate, TokenBucket};
 use vatra_model::schema::enums::Tlp;
-use vatra_model::{MemberCode, MonoMs};
+use vatra_model::{MemberCode, MonoMs, WallMs};
 
+pub(crate) use self::sessions::Credential;
+pub use self::sessions::{AccessState, Session};
+use crate::middleware::oidc::{Cookie, OidcConfig};
 use crate::service::Caller;
+pub(crate) use crate::service::SSO_PREFIX;
 
 /// Maximum length of a token, in bytes.
 const TOKEN_BYTES_MAX: usize = 512;
+/// Maximum length of the name of a token or person, in characters.
+pub const NAME_CHARS_MAX: usize = 64;
+/// Header that must accompany a session cookie. Other origins cannot send it, which prevents cross-site request forgery.
+const SESSION_HEADER: &str = "vatra-session";
+/// Resolution of the last-used time, in milliseconds.
+const LAST_USED_STEP_MS: u64 = 60_000;
 
 /// An API token as defined in the configuration.
 #[derive(Clone, PartialEq, Eq)]
@@ -39,11 +53,48 @@ pub struct Token {
     pub may_address: Option<Vec<MemberCode>>,
     /// Whether TAXII and the feeds serve exercises to the client instead of real data.
     pub exercises: bool,
+    /// Time from which the token is rejected. `None` means never.
+    pub expires: Option<WallMs>,
+    /// The only operations that the token may call. `None` means all that its role allows.
+    pub operations: Option<&'static [Operation]>,
+}
+
+impl Token {
+    /// Creates a token that does not expire and has no further restrictions.
+    #[must_use]
+    pub fn new(name: &str, sha256: [u8; 32], role: Role, clearance: Tlp) -> Token {
+        let name = name.to_owned();
+        Token { name, sha256, role, clearance, may_address: None, exercises: false, expires: None, operations: None }
+    }
+
+    fn has_expired(&self, now: WallMs) -> bool {
+        self.expires.is_some_and(|expires| expires <= now)
+    }
 }
 
 impl fmt::Debug for Token {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Token").field("name", &self.name).field("role", &self.role).finish_non_exhaustive()
+    }
+}
+
+/// The credentials that the API accepts.
+#[derive(Clone, Debug)]
+pub struct AccessConfig {
+    /// Accepted bearer tokens.
+    pub tokens: Vec<Token>,
+    /// The identity provider, if single sign-on is enabled.
+    pub oidc: Option<Arc<OidcConfig>>,
+    /// Lifetime of a session, in milliseconds.
+    pub session_ms: u64,
+    /// The names that the site has revoked, with the time up to which their sessions are void. Revoked tokens must
+    /// be omitted from `tokens`.
+    pub revoked: BTreeMap<String, WallMs>,
+}
+
+impl Default for AccessConfig {
+    fn default() -> AccessConfig {
+        AccessConfig { tokens: Vec::new(), oidc: None, session_ms: 16 * 3_600_000, revoked: BTreeMap::new() }
     }
 }
 
@@ -56,12 +107,25 @@ const AUTH_FAILURE_DELAY: Duration = Duration::from_secs(1);
 /// Minimum interval between log messages about failed authentications.
 const AUTH_FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Verifies bearer tokens and enforces their rate limits.
+/// Verifies tokens and sessions, and enforces their rate limits.
 #[derive(Debug)]
 pub(crate) struct Authenticator {
-    entries: RwLock<Vec<Arc<TokenEntry>>>,
+    state: RwLock<State>,
+    /// Whether the [`AccessState`] has changed since it was last taken.
+    has_changed: AtomicBool,
     rate: Rate,
     failures: Mutex<AuthFailures>,
+}
+
+#[derive(Debug)]
+struct State {
+    config: AccessConfig,
+    sessions: BTreeMap<String, Session>,
+    /// The valid tokens and sessions by hash. The duration of a lookup reveals nothing about a secret, because the
+    /// client cannot choose the hash.
+    entries: HashMap<[u8; 32], TokenEntry>,
+    /// Last-used times that no entry holds, by hexadecimal hash: those from the access file, and of expired tokens.
+    last_used: BTreeMap<String, WallMs>,
 }
 
 /// Throttling state for failed authentications.
@@ -75,8 +139,10 @@ struct AuthFailures {
 
 #[derive(Debug)]
 struct TokenEntry {
-    sha256: [u8; 32],
+    token: Token,
     caller: Caller,
+    /// Time of the last use in milliseconds since the Unix epoch, or 0.
+    last_used: AtomicU64,
     bucket: Mutex<TokenBucket>,
     /// Dropped with the entry, which notifies the client's streams that the token was revoked.
     _token: watch::Sender<()>,
@@ -88,21 +154,144 @@ fn now() -> MonoMs {
     MonoMs(START.elapsed().as_millis() as u64)
 }
 
-impl Authenticator {
-    pub(crate) fn new(tokens: &[Token], rate: Rate) -> Authenticator {
-        let failures = AuthFailures { bucket: TokenBucket::default(), count: 0, logged_at: None };
-        let entries = tokens.iter().map(|token| Arc::new(TokenEntry::new(token))).collect();
-        Authenticator { entries: RwLock::new(entries), rate, failures: Mutex::new(failures) }
+pub(crate) fn wall() -> WallMs {
+    WallMs(SystemTime::UNIX_EPOCH.elapsed().map_or(0, |elapsed| elapsed.as_millis() as u64))
+}
+
+/// Returns whether `name` has 1 to [`NAME_CHARS_MAX`] printable characters.
+#[must_use]
+pub fn is_valid_name(name: &str) -> bool {
+    (1..=NAME_CHARS_MAX).contains(&name.chars().count()) && !name.chars().any(char::is_control)
+}
+
+/// Returns 256 random bits in hexadecimal.
+pub(crate) fn random_secret() -> Result<String, Problem> {
+    let mut random = [0; 32];
+    getrandom::fill(&mut random).map_err(|error| Problem::fault(format!("failed to generate random bytes: {error}")))?;
+    Ok(hex::encode(random))
+}
+
+impl State {
+    /// Derives the entries from the configuration and the sessions, and ends the sessions that are no longer valid.
+    ///
+    /// Unchanged entries keep their open streams and their rate limit state.
+    fn rebuild(&mut self, now: WallMs) {
+        self.last_used = self.last_used();
+        let mut valid = Vec::from_iter(self.config.tokens.iter().map(|token| (token.clone(), false)));
+        self.sessions.retain(|hash, session| {
+            let sha256 = hex::decode(hash).ok().and_then(|bytes| bytes.try_into().ok());
+            let token = sha256.and_then(|sha256| session.to_token(sha256, &self.config));
+            token.filter(|token| !token.has_expired(now)).map(|token| valid.push((token, true))).is_some()
+        });
+        let mut old = std::mem::take(&mut self.entries);
+        for (token, is_session) in valid.into_iter().filter(|(token, _)| !token.has_expired(now)) {
+            let unchanged = old.remove(&token.sha256).filter(|entry| entry.token == token);
+            self.entries.insert(token.sha256, unchanged.unwrap_or_else(|| TokenEntry::new(token, is_session)));
+        }
     }
 
-    /// Replaces the set of accepted tokens. Unchanged tokens keep their open streams and rate limit state.
-    pub(crate) fn set_tokens(&self, tokens: &[Token]) {
-        let mut entries = self.entries.write();
-        let entry = |token: &Token| match entries.iter().find(|entry| entry.is_for(token)) {
-            Some(entry) => Arc::clone(entry),
-            None => Arc::new(TokenEntry::new(token)),
-        };
-        *entries = tokens.iter().map(entry).collect();
+    /// Returns the last use of each configured token and open session. The use of a session is also a use of its token.
+    fn last_used(&self) -> BTreeMap<String, WallMs> {
+        let hashes = self.config.tokens.iter().map(|token| hex::encode(token.sha256)).chain(self.sessions.keys().cloned());
+        let mut times = BTreeMap::from_iter(hashes.filter_map(|hash| Some((hash.clone(), *self.last_used.get(&hash)?))));
+        for (sha256, entry) in &self.entries {
+            let (hash, at) = (hex::encode(sha256), WallMs(entry.last_used.load(Ordering::Relaxed)));
+            let parent = match self.sessions.get(&hash).map(|session| &session.credential) {
+                Some(Credential::Token(parent)) => Some(parent.clone()),
+                _ => None,
+            };
+            for hash in parent.into_iter().chain([hash]).filter(|_| at.0 > 0) {
+                times.entry(hash).and_modify(|known| *known = at.max(*known)).or_insert(at);
+            }
+        }
+        times
+    }
+
+    /// Returns the token of a request or, if it has none, its session cookie.
+    fn secret<'h>(&self, headers: &'h HeaderMap) -> Result<&'h [u8], Problem> {
+        if headers.contains_key(AUTHORIZATION) || !headers.contains_key(SESSION_HEADER) {
+            return bearer(headers);
+        }
+        let cookie = self.config.oidc.as_ref().and_then(|oidc| oidc.read_cookie(Cookie::Session, headers));
+        cookie.map(str::as_bytes).ok_or_else(|| Problem::unauthorized("the session has ended"))
+    }
+
+    /// Returns the time at which the configured token with this hash expires.
+    fn expiry(&self, sha256: [u8; 32]) -> Option<WallMs> {
+        self.config.tokens.iter().find(|token| token.sha256 == sha256)?.expires
+    }
+}
+
+impl Authenticator {
+    pub(crate) fn new(config: AccessConfig, saved: AccessState, rate: Rate) -> Authenticator {
+        let failures = Mutex::new(AuthFailures { bucket: TokenBucket::default(), count: 0, logged_at: None });
+        let mut state = State { config, sessions: saved.sessions, entries: HashMap::new(), last_used: saved.last_used };
+        state.rebuild(wall());
+        Authenticator { state: RwLock::new(state), has_changed: true.into(), rate, failures }
+    }
+
+    fn update<T>(&self, now: WallMs, change: impl FnOnce(&mut State) -> T) -> T {
+        let mut state = self.state.write();
+        let result = change(&mut state);
+        state.rebuild(now);
+        self.has_changed.store(true, Ordering::Relaxed);
+        result
+    }
+
+    /// Replaces the accepted credentials. Streams of those that were removed or changed are closed.
+    pub(crate) fn configure(&self, config: AccessConfig) {
+        self.update(wall(), |state| state.config = config);
+    }
+
+    pub(crate) fn oidc(&self) -> Option<Arc<OidcConfig>> {
+        self.state.read().config.oidc.clone()
+    }
+
+    /// Opens a session, and returns its secret and its end. Returns `None` if `credential` grants no access.
+    pub(crate) fn open_session(&self, name: &str, credential: Credential) -> Result<Option<(String, WallMs)>, Problem> {
+        let (secret, created) = (random_secret()?, wall());
+        let sha256: [u8; 32] = Sha256::digest(&secret).into();
+        self.update(created, |state| {
+            let session = Session { name: name.to_owned(), created, expires: created.plus(state.config.session_ms), credential };
+            if session.to_token(sha256, &state.config).is_some() {
+                sessions::evict(&mut state.sessions);
+                state.sessions.insert(hex::encode(sha256), session);
+            }
+        });
+        Ok(self.state.read().entries.get(&sha256).and_then(|entry| Some((secret, entry.token.expires?))))
+    }
+
+    pub(crate) fn is_session(&self, secret: &str) -> bool {
+        self.state.read().sessions.contains_key(&hex::encode(Sha256::digest(secret)))
+    }
+
+    /// Ends the session of a request. Returns `false` if the request has a token instead.
+    pub(crate) fn close_session(&self, headers: &HeaderMap) -> bool {
+        self.update(wall(), |state| {
+            let hash = state.secret(headers).map(|secret| hex::encode(Sha256::digest(secret)));
+            hash.is_ok_and(|hash| state.sessions.remove(&hash).is_some())
+        })
+    }
+
+    /// Closes the streams of the tokens and sessions that have expired at `now`.
+    pub(crate) fn remove_expired(&self, now: WallMs) {
+        let state = self.state.read();
+        let has_expired = state.entries.values().any(|entry| entry.token.has_expired(now));
+        // A clock that was ahead may have been corrected since.
+        let is_valid_again = |token: &Token| !token.has_expired(now) && !state.entries.contains_key(&token.sha256);
+        if has_expired || state.config.tokens.iter().any(is_valid_again) {
+            drop(state);
+            self.update(now, |_| {});
+        }
+    }
+
+    /// Returns the state to save, unless it is unchanged since the last call.
+    pub(crate) fn take_changed_state(&self) -> Option<AccessState> {
+        self.has_changed.swap(false, Ordering::Relaxed).then(|| {
+            let state = self.state.read();
+            let (sessions, revoked) = (state.sessions.clone(), state.config.revoked.clone());
+            AccessState { sessions, last_used: state.last_used(), revoked }
+        })
     }
 
     /// Records a failed authentication and returns how long to delay its response, to limit brute-force attempts.
@@ -116,50 +305,50 @@ impl Authenticator {
         failures.bucket.take(now(), AUTH_FAILURE_RATE, 1).map_or(AUTH_FAILURE_DELAY, |()| Duration::ZERO)
     }
 
-    /// Authenticates a request. Fails with 401 if the token is missing or unknown, and 429 if it exceeds its rate
-    /// limit.
+    /// Authenticates a request. Fails with 401 if its credentials are missing, unknown or expired, and with 429 if it
+    /// exceeds their rate limit.
     pub(crate) fn authenticate(&self, headers: &HeaderMap) -> Result<Caller, Problem> {
-        let entry = self.entry(bearer(headers)?).ok_or_else(|| Problem::unauthorized("unknown token"))?;
+        let (state, now) = (self.state.read(), wall());
+        let sha256: [u8; 32] = Sha256::digest(state.secret(headers)?).into();
+        let Some(entry) = state.entries.get(&sha256).filter(|entry| !entry.token.has_expired(now)) else {
+            return Err(match state.expiry(sha256) {
+                Some(at) => Problem::unauthorized(format!("the token expired at {at}"))
+                    .with_remedy("ask an administrator for a new token"),
+                None => Problem::unauthorized("unknown token"),
+            });
+        };
         entry.check_rate(self.rate)?;
+        if entry.last_used.load(Ordering::Relaxed).abs_diff(now.0) >= LAST_USED_STEP_MS {
+            entry.last_used.store(now.0, Ordering::Relaxed);
+            self.has_changed.store(true, Ordering::Relaxed);
+        }
         Ok(entry.caller.clone())
     }
 
-    /// Looks up a token. The comparison takes the same time whether and where the token is found.
-    fn entry(&self, token: &[u8]) -> Option<Arc<TokenEntry>> {
-        let presented: [u8; 32] = Sha256::digest(token).into();
-        let entries = self.entries.read();
-        let mut found = u32::MAX;
-        for (index, entry) in (0_u32..).zip(entries.iter()) {
-            let is_match: Choice = entry.sha256.ct_eq(&presented);
-            found.conditional_assign(&index, is_match);
+    /// Describes for the audit log why a request was rejected with 401.
+    pub(crate) fn failure_reason(&self, headers: &HeaderMap) -> &'static str {
+        let is_expired = |token: &[u8]| self.state.read().expiry(Sha256::digest(token).into()).is_some();
+        match headers.contains_key(AUTHORIZATION) {
+            true if bearer(headers).is_ok_and(is_expired) => "expired token",
+            true => "invalid token",
+            false if headers.contains_key(SESSION_HEADER) => "invalid session",
+            false => "no token",
         }
-        entries.get(usize::try_from(found).ok()?).cloned()
     }
 }
 
 impl TokenEntry {
-    fn new(token: &Token) -> TokenEntry {
+    fn new(token: Token, is_session: bool) -> TokenEntry {
         let (sender, receiver) = watch::channel(());
-        let caller = Caller::new(&token.name, token.role, token.clearance);
-        TokenEntry {
-            sha256: token.sha256,
-            caller: Caller {
-                token: Some(receiver),
-                may_address: token.may_address.as_deref().map(Arc::from),
-                exercises: token.exercises,
-                ..caller
-            },
-            bucket: Mutex::default(),
-            _token: sender,
-        }
-    }
-
-    /// Returns whether this entry has the same hash, name and permissions as `token`.
-    fn is_for(&self, token: &Token) -> bool {
-        let Caller { name, role, clearance, .. } = &self.caller;
-        (self.sha256, &**name, *role, *clearance) == (token.sha256, &*token.name, token.role, token.clearance)
-            && self.caller.may_address() == token.may_address.as_deref()
-            && self.caller.exercises == token.exercises
+        let caller = Caller {
+            token: Some(receiver),
+            may_address: token.may_address.as_deref().map(Arc::from),
+            exercises: token.exercises,
+            operations: token.operations,
+            is_session,
+            ..Caller::new(&token.name, token.role, token.clearance)
+        };
+        TokenEntry { token, caller, last_used: 0.into(), bucket: Mutex::default(), _token: sender }
     }
 
     fn check_rate(&self, rate: Rate) -> Result<(), Problem> {
@@ -218,95 +407,4 @@ pub(crate) fn bearer(headers: &HeaderMap) -> Result<&[u8], Problem> {
 }
 
 #[cfg(test)]
-mod tests {
-    use futures::FutureExt;
-
-    use super::*;
-
-    fn token(name: &str, text: &str, role: Role) -> Token {
-        Token {
-            name: name.to_owned(),
-            sha256: Sha256::digest(text).into(),
-            role,
-            clearance: Tlp::Green,
-            may_address: None,
-            exercises: false,
-        }
-    }
-
-    fn authenticator(burst: u64) -> Authenticator {
-        let tokens = [token("reader", "r", Role::Subscriber), token("boss", "b", Role::Admin)];
-        Authenticator::new(&tokens, Rate { per_second: 1, burst })
-    }
-
-    fn headers(value: &str) -> HeaderMap {
-        let mut headers = HeaderMap::new();
-        headers.insert(AUTHORIZATION, value.parse().unwrap());
-        headers
-    }
-
-    #[test]
-    fn authentication_requires_known_token_and_sufficient_role() {
-        let authenticator = authenticator(100);
-        let status = |value: &str, role| {
-            authenticator
-                .authenticate(&headers(value))
-                .and_then(|caller| caller.check_role(role).map(|()| caller))
-                .map_err(|p| p.status.as_u16())
-        };
-        assert_eq!(status("Bearer r", Role::Subscriber).unwrap().name(), "reader");
-        assert_eq!(status("bearer b", Role::Admin).unwrap().name(), "boss");
-        assert_eq!(status("Bearer r", Role::Contributor).unwrap_err(), 403);
-        for bad in ["Bearer x", "Bearer ", "Bearer", "Basic r", "r", "Bearer r r"] {
-            assert_eq!(status(bad, Role::Subscriber).unwrap_err(), 401, "{bad:?}");
-        }
-        assert_eq!(authenticator.authenticate(&HeaderMap::new()).unwrap_err().status.as_u16(), 401);
-        let mut twice = headers("Bearer r");
-        twice.append(AUTHORIZATION, "Bearer b".parse().unwrap());
-        assert_eq!(authenticator.authenticate(&twice).unwrap_err().status.as_u16(), 401);
-    }
-
-    #[test]
-    fn rate_limit_is_per_token() {
-        let authenticator = authenticator(2);
-        let status = |value: &str| authenticator.authenticate(&headers(value)).map_err(|p| p.status.as_u16());
-        assert!(status("Bearer r").is_ok() && status("Bearer r").is_ok());
-        assert_eq!(status("Bearer r").unwrap_err(), 429);
-        assert!(status("Bearer b").is_ok());
-    }
-
-    #[test]
-    fn repeated_auth_failures_are_delayed() {
-        let authenticator = authenticator(1);
-        let pauses: Vec<Duration> = (0..200).map(|_| authenticator.throttle_failure()).collect();
-        assert_eq!(pauses[99], Duration::ZERO);
-        assert_eq!(pauses.last(), Some(&AUTH_FAILURE_DELAY));
-    }
-
-    #[test]
-    fn empty_token_list_rejects_all_clients() {
-        let authenticator = Authenticator::new(&[], Rate { per_second: 1, burst: 1 });
-        assert_eq!(authenticator.authenticate(&headers("Bearer r")).unwrap_err().status.as_u16(), 401);
-    }
-
-    #[test]
-    fn changed_or_removed_token_is_revoked() {
-        let authenticator = authenticator(2);
-        let admit = |value: &str| authenticator.authenticate(&headers(value));
-        let (reader, boss) = (admit("Bearer r").unwrap(), admit("Bearer b").unwrap());
-        let is_revoked = |caller: &Caller| caller.clone().revoked().now_or_never().is_some();
-        let weaker = Token { clearance: Tlp::Clear, ..token("reader", "r", Role::Subscriber) };
-        authenticator.set_tokens(&[token("boss", "b", Role::Admin), weaker]);
-        assert_eq!((is_revoked(&reader), is_revoked(&boss)), (true, false));
-        assert_eq!(admit("Bearer r").unwrap().clearance(), Tlp::Clear);
-        assert!(admit("Bearer b").is_ok());
-        assert_eq!(
-            admit("Bearer b").unwrap_err().status.as_u16(),
-            429,
-            "reloading tokens must not reset the rate limit"
-        );
-        authenticator.set_tokens(&[]);
-        assert_eq!(admit("Bearer b").unwrap_err().status.as_u16(), 401);
-        assert!(is_revoked(&boss));
-    }
-}
+mod tests;

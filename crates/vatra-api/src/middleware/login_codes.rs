@@ -1,9 +1,8 @@
 //! One-time login codes, which sign a browser in without the user copying a token.
 //!
-//! An authenticated client requests a code and opens the console with it. The page then exchanges the code for that
-//! client's token. A code is single-use, expires after a minute and is kept only in memory.
+//! An authenticated client requests a code and opens the console with it. The page then exchanges the code for a
+//! session with that client's permissions. A code is single-use, expires after a minute and is kept only in memory.
 
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -16,12 +15,15 @@ pub(crate) const CODE_TTL: Duration = Duration::from_secs(60);
 /// Maximum number of outstanding codes. The oldest is evicted when the limit is reached.
 const CODES_MAX: usize = 64;
 
+/// The name of the token that requested a code, and its hash in hexadecimal.
+type Requester = (String, String);
+
 /// Outstanding login codes.
 #[derive(Default)]
 pub(crate) struct LoginCodes(Mutex<Vec<PendingLogin>>);
 
 impl LoginCodes {
-    pub(crate) fn login(&self, code: &str, token: &[u8], now: Instant) {
+    pub(crate) fn offer(&self, code: &str, token: Requester, now: Instant) {
         let mut pending = self.0.lock();
         pending.retain(|offer| offer.expires_at > now);
         if pending.len() >= CODES_MAX {
@@ -29,12 +31,12 @@ impl LoginCodes {
         }
         pending.push(PendingLogin {
             sha256: Sha256::digest(code).into(),
-            token: token.into(),
+            token,
             expires_at: now + CODE_TTL,
         });
     }
 
-    pub(crate) fn redeem(&self, code: &str, now: Instant) -> Option<Arc<[u8]>> {
+    pub(crate) fn redeem(&self, code: &str, now: Instant) -> Option<Requester> {
         let presented: [u8; 32] = Sha256::digest(code).into();
         let mut pending = self.0.lock();
         pending.retain(|login| login.expires_at > now);
@@ -45,7 +47,7 @@ impl LoginCodes {
 
 struct PendingLogin {
     sha256: [u8; 32],
-    token: Arc<[u8]>,
+    token: Requester,
     expires_at: Instant,
 }
 
@@ -55,15 +57,16 @@ mod tests {
 
     #[test]
     fn login_code_is_single_use_and_expires() {
+        let token = || ("desk".to_owned(), "00".to_owned());
         let (logins, now) = (LoginCodes::default(), Instant::now());
-        logins.login("one", b"token", now);
+        logins.offer("one", token(), now);
         assert_eq!(logins.redeem("other", now), None);
-        assert_eq!(logins.redeem("one", now).as_deref(), Some(&b"token"[..]));
+        assert_eq!(logins.redeem("one", now), Some(token()));
         assert_eq!(logins.redeem("one", now), None, "code was already used");
-        logins.login("two", b"token", now);
+        logins.offer("two", token(), now);
         assert_eq!(logins.redeem("two", now + CODE_TTL), None, "code has expired");
         for number in 0..=CODES_MAX {
-            logins.login(&number.to_string(), b"token", now);
+            logins.offer(&number.to_string(), token(), now);
         }
         assert_eq!(logins.redeem("0", now), None, "oldest code was evicted");
         assert!(logins.redeem("1", now).is_some());

@@ -32,7 +32,7 @@ impl<'s, S: Service> AuditGuard<'s, S> {
         let is_pending = match route.operation {
             // The console requests this route first after any kind of sign-in.
             Operation::ReadMe => true,
-            Operation::Login | Operation::AcknowledgeStream => false,
+            Operation::Login | Operation::BeginSso | Operation::CompleteSso | Operation::AcknowledgeStream => false,
             // These requests only read. A lookup audits the restricted alerts that it returns.
             Operation::LookUpIndicators | Operation::ExtractIndicators => false,
             _ => !call.request.method().is_safe(),
@@ -70,6 +70,8 @@ impl<'s, S: Service> AuditGuard<'s, S> {
             }
             Ok(_) => self.log_read(),
             Err(problem) => match problem.status {
+                // The handler has logged this with the name of the person.
+                StatusCode::FORBIDDEN if self.route.operation == Operation::CompleteSso => {}
                 StatusCode::FORBIDDEN => self.log_refusal("forbidden"),
                 StatusCode::CONFLICT | StatusCode::TOO_MANY_REQUESTS => self.log_refusal("failed"),
                 StatusCode::NOT_FOUND => {

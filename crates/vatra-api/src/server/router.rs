@@ -12,7 +12,7 @@ use axum::Router;
 use axum::body::{Body, HttpBody as _};
 use axum::extract::rejection::RawPathParamsRejection;
 use axum::extract::{RawPathParams, Request, State};
-use axum::http::header::{AUTHORIZATION, HeaderMap};
+use axum::http::header::HeaderMap;
 use axum::http::{Method, StatusCode, Uri};
 use axum::response::Response;
 use axum::routing::{MethodFilter, MethodRouter, any, on};
@@ -162,7 +162,7 @@ impl<S: Service> Api<S> {
     async fn execute(shared: &ApiState<S>, route: &Route, mut call: Call<S>) -> Result<Response, Problem> {
         let caller = call.caller.clone();
         if let Access::Role(role) = route.access
-            && let Err(problem) = caller.check_role(role)
+            && let Err(problem) = caller.check_role(role).and_then(|()| caller.check_operation(route.operation))
         {
             shared.metrics.auth_rejections.inc();
             return Err(problem);
@@ -213,7 +213,7 @@ impl<S: Service> ApiState<S> {
                 self.metrics.auth_rejections.inc();
                 if problem.status == StatusCode::UNAUTHORIZED {
                     // Log before the delay, because a client that disconnects cancels this future.
-                    let reason = if headers.contains_key(AUTHORIZATION) { "invalid token" } else { "no token" };
+                    let reason = self.authenticator.failure_reason(headers);
                     let source = connection.as_ref().map(Connection::source);
                     audit_failed_authentication(&self.service, source, route.operation, reason);
                     tokio::time::sleep(self.authenticator.throttle_failure()).await;

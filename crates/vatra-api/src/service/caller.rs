@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use tokio::sync::watch;
+use vatra_api_types::routes::Operation;
 use vatra_api_types::{Problem, Role};
 use vatra_model::MemberCode;
 use vatra_model::schema::enums::Tlp;
@@ -13,6 +14,8 @@ use crate::service::ANONYMOUS;
 
 /// Prefix of the name under which a source acts.
 const SOURCE_PREFIX: &str = "source ";
+/// Prefix of the name of a person who has signed in through the identity provider.
+pub const SSO_PREFIX: &str = "sso:";
 
 /// The identity and permissions of an authenticated API client.
 #[derive(Clone, Debug)]
@@ -22,6 +25,9 @@ pub struct Caller {
     pub(crate) clearance: Tlp,
     pub(crate) may_address: Option<Arc<[MemberCode]>>,
     pub(crate) exercises: bool,
+    /// The only operations that the client may call, if it is restricted.
+    pub(crate) operations: Option<&'static [Operation]>,
+    pub(crate) is_session: bool,
     /// Channel that closes when the token is removed or changed.
     pub(crate) token: Option<watch::Receiver<()>>,
     pub(crate) source: Option<IpAddr>,
@@ -31,7 +37,7 @@ impl Caller {
     /// Creates an identity that is not tied to a token, for tests and unauthenticated routes.
     #[must_use]
     pub fn new(name: &str, role: Role, clearance: Tlp) -> Caller {
-        Caller { name: name.into(), role, clearance, may_address: None, exercises: false, token: None, source: None }
+        Caller { name: name.into(), role, clearance, may_address: None, exercises: false, operations: None, is_session: false, token: None, source: None }
     }
 
     /// Creates the identity under which the node imports the items of the source `name`.
@@ -52,6 +58,7 @@ impl Caller {
         match &*self.name {
             "" => ANONYMOUS.to_owned(),
             name if self.token.is_none() && name.starts_with(SOURCE_PREFIX) => name.to_owned(),
+            name if name.starts_with(SSO_PREFIX) => format!("user {name}"),
             name => format!("token {name}"),
         }
     }
@@ -74,6 +81,14 @@ impl Caller {
             "this operation requires the {required} role, but token {:?} has the {} role",
             self.name, self.role
         )))
+    }
+
+    pub(crate) fn check_operation(&self, operation: Operation) -> Result<(), Problem> {
+        if self.operations.is_none_or(|allowed| allowed.contains(&operation)) {
+            return Ok(());
+        }
+        let detail = format!("no API token for this node: token {:?} is only for health checks and maintenance", self.name);
+        Err(Problem::forbidden(detail).with_remedy("set VATRA_TOKEN, or create a token with `vatra token add`"))
     }
 
     /// Returns a shared copy of the token's name.

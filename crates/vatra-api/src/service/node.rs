@@ -48,6 +48,10 @@ pub trait MaintenanceService {
     /// Reloads the node's configuration. An invalid configuration changes nothing.
     fn reload(&self, caller: &Caller) -> impl Future<Output = Result<ReloadResult, ServiceError>> + Send;
 
+    /// Revokes the existing tokens and sessions named `name` at every node of the site. Returns the time up to which
+    /// they are revoked, once the revocation is durable and in effect on this node.
+    fn revoke_token(&self, name: String) -> impl Future<Output = Result<vatra_model::WallMs, ServiceError>> + Send;
+
     /// Writes a point-in-time snapshot next to the store.
     fn write_snapshot(&self) -> impl Future<Output = Result<(), ServiceError>> + Send;
 }

@@ -129,6 +129,10 @@ fn request_examples_match_schema_and_are_accepted() {
             let Some(example) = content.get("example") else { continue };
             let validator = validator(&content["schema"]);
             assert!(validator.is_valid(example), "{method} {path}: {example}");
+            if path == "/login/oidc/callback" {
+                // Only an identity provider can issue a valid code. The browser tests cover this route.
+                continue;
+            }
             let record = if path.contains("contacts") {
                 admin.json("POST", "/api/v1/contacts", &json!({"name": "Desk"})).json()["id"].clone()
             } else {

@@ -25,23 +25,10 @@ pub(crate) struct TestConfig {
 
 impl Default for TestConfig {
     fn default() -> TestConfig {
-        let tokens = Role::ALL.map(|role| Token {
-            name: role.to_string(),
-            sha256: Sha256::digest(token_of(role)).into(),
-            role,
-            clearance: Tlp::Green,
-            may_address: None,
-            exercises: false,
-        });
-        let low = Token {
-            name: "low".to_owned(),
-            sha256: Sha256::digest("token-low").into(),
-            role: Role::Admin,
-            clearance: Tlp::Clear,
-            may_address: None,
-            exercises: false,
-        };
-        let api = ApiConfig { tokens: tokens.into_iter().chain([low]).collect(), ..ApiConfig::default() };
+        let token = |name: &str, role, tlp| Token::new(name, Sha256::digest(format!("token-{name}")).into(), role, tlp);
+        let mut api = ApiConfig::default();
+        api.access.tokens.extend(Role::ALL.map(|role| token(role.as_str(), role, Tlp::Green)));
+        api.access.tokens.push(token("low", Role::Admin, Tlp::Clear));
         TestConfig { api, hub: HubConfig::default(), server: ServerConfig::default() }
     }
 }

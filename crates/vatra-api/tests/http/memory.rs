@@ -518,6 +518,10 @@ impl MaintenanceService for Node {
         Ok(ReloadResult { changed: vec!["peer".to_owned()], ..ReloadResult::default() })
     }
 
+    async fn revoke_token(&self, _: String) -> Result<WallMs, ServiceError> {
+        Ok(WallMs(1))
+    }
+
     async fn write_snapshot(&self) -> Result<(), ServiceError> {
         Ok(())
     }

@@ -30,6 +30,8 @@ impl NodeConfig {
             ("peer", self.peers == newer.peers),
             ("mesh.peers", self.mesh.peers == newer.mesh.peers),
             ("api.token", self.api.tokens == newer.api.tokens),
+            ("api.oidc", self.api.oidc == newer.api.oidc),
+            ("api.session_hours", self.api.session_hours == newer.api.session_hours),
             ("api.origins", self.api.origins == newer.api.origins),
             (
                 "limits.origin_entries_per_second",

@@ -73,7 +73,7 @@ impl NodePlan {
             write_new(&path(CHARTER_FILE), charter, 0o644)?;
         }
         ledger_file::mark_new_node(dir).with_context(|| dir.display().to_string())?;
-        write_new(&path(CONFIG_FILE), self.config_text(&certificate, &token).as_bytes(), 0o600)?;
+        write_new(&path(CONFIG_FILE), self.config_text(&certificate, &token, now).as_bytes(), 0o600)?;
         Ok(certificate)
     }
 
@@ -95,7 +95,7 @@ impl NodePlan {
         Ok(())
     }
 
-    fn config_text(&self, certificate: &SignedCertificate, token: &str) -> String {
+    fn config_text(&self, certificate: &SignedCertificate, token: &str, now: WallMs) -> String {
         let certified = certificate.certificate();
         let lab = match self.purpose {
             Purpose::Lab => "# LAB NODE: its keys were generated for testing. Do not use it in production.\n",
@@ -108,7 +108,7 @@ impl NodePlan {
              [mesh]\nlisten = \"{mesh}\"\npeers = \"{peers}\"\n\n\
              [api]\nlisten = \"{api}\"\n\n\
              # The token is in {ADMIN_TOKEN_FILE}. Store it securely elsewhere, then delete that file.\n\
-             [[api.token]]\nname = \"admin\"\nsha256 = \"{sha256}\"\nrole = \"admin\"\ntlp = \"red\"\n\n\
+             [[api.token]]\nname = \"admin\"\nsha256 = \"{sha256}\"\nrole = \"admin\"\ntlp = \"red\"\ncreated = \"{now}\"\n\n\
              [store]\npath = \"store\"\nengine = \"{engine}\"\ncache_mib = 8\n",
             name = certified.node,
             member = certified.member,

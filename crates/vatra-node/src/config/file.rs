@@ -159,7 +159,10 @@ impl ConfigFile {
         }
         let origins = api.origins.iter().map(|origin| self.origin(origin));
         let tls = api.tls.as_ref().map(|tls| self.tls(dir, tls)).transpose()?;
-        Ok(ApiConfig { listen, tls, tokens: self.tokens()?, origins: origins.collect::<Result<_, _>>()? })
+        Ok(ApiConfig { listen, tls, tokens: self.tokens()?, origins: origins.collect::<Result<_, _>>()?,
+            oidc: api.oidc.as_ref().map(|raw| super::oidc::read(&self.source, raw, dir).map(Arc::new)).transpose()?,
+            session_hours: self.number("api.session_hours", api.session_hours.as_ref(), schema::SESSION_HOURS)?,
+            revoked: Default::default(), })
     }
 
     /// Returns the tokens defined in `[[api.token]]` tables.

@@ -27,6 +27,10 @@ pub(super) const SUBSCRIBERS: Integer<usize> = Integer { default: 4096, min: 1, 
 pub(super) const BUNDLE_MIB: Integer<u32> = Integer { default: 256, min: 1, max: 65_536 };
 pub(super) const FLASH_DEADLINE: Integer<u32> = Integer { default: 900, min: 1, max: 604_800 };
 pub(super) const PRIORITY_DEADLINE: Integer<u32> = Integer { default: 7200, min: 1, max: 604_800 };
+pub(super) const SESSION_HOURS: Integer<u32> = Integer { default: 16, min: 1, max: 8760 };
+pub(super) const SCOPE: &str = "profile";
+pub(super) const NAME_CLAIM: &str = "preferred_username";
+pub(super) const GROUPS_CLAIM: &str = "groups";
 /// Default store directory, relative to the node directory.
 pub(super) const STORE_DIR: &str = "store";
 
@@ -148,6 +152,57 @@ pub(super) struct RawApi {
     pub origins: Vec<Spanned<String>>,
     #[serde(default)]
     pub token: Vec<RawToken>,
+    /// Hours after which a console session ends and the user must sign in again.
+    #[cfg_attr(test, schemars(with = "Option<u32>", transform = SESSION_HOURS.annotate()))]
+    pub session_hours: Option<Spanned<toml::Value>>,
+    pub oidc: Option<RawOidc>,
+}
+
+/// Optional [single sign-on](../operations/access.md) for the console, with OpenID Connect.
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields)]
+pub(super) struct RawOidc {
+    /// Issuer URL of the identity provider, exactly as its discovery document states it.
+    #[cfg_attr(test, schemars(with = "String"))]
+    pub issuer: Spanned<String>,
+    /// Client ID of this node at the provider.
+    pub client_id: String,
+    /// Client secret. Omit it for a public client.
+    pub client_secret: Option<String>,
+    /// URL of this node's console, such as `https://node.example.org:4443/`. Register it at the provider as the
+    /// redirect URI.
+    #[cfg_attr(test, schemars(with = "String"))]
+    pub redirect_url: Spanned<String>,
+    /// Path of the CA certificates for the provider in PEM format, which replace those of the system.
+    pub ca_file: Option<String>,
+    /// Scopes to request in addition to `openid`.
+    #[cfg_attr(test, schemars(extend("default" = [SCOPE])))]
+    pub scopes: Option<Vec<String>>,
+    /// Claim with the person's name. Users must not be able to change it themselves. If it is missing, `sub` is used.
+    #[cfg_attr(test, schemars(extend("default" = NAME_CLAIM)))]
+    pub name_claim: Option<String>,
+    /// Claim with the person's groups. Dots select a nested claim, as in `realm_access.roles`.
+    #[cfg_attr(test, schemars(extend("default" = GROUPS_CLAIM)))]
+    pub groups_claim: Option<String>,
+    #[serde(default)]
+    pub group: Vec<RawGroup>,
+}
+
+/// The permissions of one group. The first table that names one of a person's groups applies. A person in none of the
+/// groups cannot sign in.
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields)]
+pub(super) struct RawGroup {
+    /// Name of the group at the provider.
+    pub name: String,
+    /// Role of its members.
+    #[cfg_attr(test, schemars(with = "String", extend("enum" = TokenRole::NAMES)))]
+    pub role: Spanned<String>,
+    /// Most restrictive TLP label that its members may read.
+    #[cfg_attr(test, schemars(with = "Option<String>", extend("enum" = Tlp::ALL, "default" = Tlp::Green)))]
+    pub tlp: Option<Spanned<String>>,
 }
 
 /// Optional second API port with TLS 1.3, for remote clients. A renewed certificate in the same files is loaded
@@ -196,6 +251,12 @@ pub(super) struct RawToken {
     /// exercises there.
     #[serde(default)]
     pub exercises: bool,
+    /// Time of creation in RFC 3339 format. A token without one counts as older than any revocation of its name.
+    #[cfg_attr(test, schemars(with = "Option<String>"))]
+    pub created: Option<Spanned<String>>,
+    /// Time from which the token is rejected, such as `2027-06-30T00:00:00Z`.
+    #[cfg_attr(test, schemars(with = "Option<String>"))]
+    pub expires: Option<Spanned<String>>,
 }
 
 /// Local storage. Changes require a restart.

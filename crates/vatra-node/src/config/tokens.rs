@@ -4,18 +4,18 @@ use std::io;
 use std::path::Path;
 
 use serde::Deserialize;
-use vatra_model::MemberCode;
+use toml::Spanned;
+use vatra_api::{NAME_CHARS_MAX, SSO_PREFIX, is_valid_name};
+use vatra_model::{MemberCode, WallMs};
 use vatra_model::schema::enums::Tlp;
 
 use super::error::ConfigError;
 use super::schema::RawToken;
 use super::source::{Source, one_of};
-use super::{TOKENS_FILE, TokenConfig, TokenRole};
+use super::{HELPER_TOKEN_NAME, TOKENS_FILE, TokenConfig, TokenRole};
 
 /// Maximum number of API tokens per node, across both files.
 const TOKENS_MAX: usize = 256;
-/// Maximum length of a token name in characters.
-const TOKEN_NAME_CHARS_MAX: usize = 64;
 /// Header of a token's table in either file.
 const HEADER: &str = "[[api.token]]";
 /// Comment at the top of a new `tokens.toml`.
@@ -89,6 +89,9 @@ impl TokensFile {
         if token.exercises {
             text.push_str("exercises = true\n");
         }
+        for (key, time) in [("created", token.created), ("expires", token.expires)] {
+            text.extend(time.map(|time| format!("{key} = \"{time}\"\n")));
+        }
         TokensFile::parse(Source { path, text })
     }
 
@@ -124,18 +127,35 @@ fn read_token(source: &Source, raw: &RawToken) -> Result<TokenConfig, ConfigErro
         let allowed = "expected the SHA-256 hash of the token as 64 hexadecimal characters, not the token itself";
         return Err(source.error("api.token.sha256", &raw.sha256, allowed));
     }
-    let role = &raw.role;
-    let role = TokenRole::parse(role.get_ref())
-        .ok_or_else(|| source.error("api.token.role", role, one_of(TokenRole::NAMES)))?;
+    let (role, tlp) = read_permissions(source, "api.token", &raw.role, raw.tlp.as_ref())?;
+    let time = |key: &str, raw: Option<&Spanned<String>>| {
+        let invalid = |raw| source.error(key, raw, "expected a time such as \"2027-06-30T00:00:00Z\"");
+        raw.map(|raw| WallMs::parse(raw.get_ref()).ok_or_else(|| invalid(raw))).transpose()
+    };
+    let (created, expires) = (time("api.token.created", raw.created.as_ref())?, time("api.token.expires", raw.expires.as_ref())?);
+    Ok(TokenConfig { name, sha256, role, tlp, may_address: raw.may_address.clone(), exercises: raw.exercises, created, expires })
+}
+
+/// Validates the keys `role` and `tlp` of the table `table`.
+pub(super) fn read_permissions(
+    source: &Source,
+    table: &str,
+    role: &Spanned<String>,
+    tlp: Option<&Spanned<String>>,
+) -> Result<(TokenRole, Tlp), ConfigError> {
+    let invalid = || source.error(&format!("{table}.role"), role, one_of(TokenRole::NAMES));
+    let role = TokenRole::parse(role.get_ref()).ok_or_else(invalid)?;
     let labels: Vec<&str> = Tlp::ALL.iter().map(|label| label.as_str()).collect();
-    let tlp = source.enum_value("api.token.tlp", raw.tlp.as_ref(), Tlp::Green, Tlp::find, &labels)?;
-    Ok(TokenConfig { name, sha256, role, tlp, may_address: raw.may_address.clone(), exercises: raw.exercises })
+    Ok((role, source.enum_value(&format!("{table}.tlp"), tlp, Tlp::Green, Tlp::find, &labels)?))
 }
 
 /// Validates a token name. The error describes the valid names.
 pub fn check_token_name(name: &str) -> Result<String, String> {
-    if name.is_empty() || name.chars().count() > TOKEN_NAME_CHARS_MAX || name.chars().any(char::is_control) {
-        return Err(format!("expected 1 to {TOKEN_NAME_CHARS_MAX} printable characters"));
+    if !is_valid_name(name) {
+        return Err(format!("expected 1 to {NAME_CHARS_MAX} printable characters"));
+    }
+    if name.starts_with(SSO_PREFIX) || name == HELPER_TOKEN_NAME {
+        return Err(format!("{HELPER_TOKEN_NAME:?} and names that start with {SSO_PREFIX:?} are reserved"));
     }
     Ok(name.to_owned())
 }
@@ -152,6 +172,8 @@ mod tests {
             tlp: Tlp::Amber,
             may_address: None,
             exercises: false,
+            created: Some(WallMs(1_700_000_000_123)),
+            expires: None,
         }
     }
 
@@ -168,7 +190,7 @@ mod tests {
         assert_eq!(tokens, [token("admin"), token("desk \"7\" \\ ї"), token("siem")]);
         assert_eq!(two.without("siem").unwrap().unwrap().text(), text);
         let error = two.add_to(&mut vec![token("siem")]).unwrap_err().to_string();
-        assert!(error.contains("tokens.toml:10: api.token.name = \"siem\": another token"), "{error}");
+        assert!(error.contains("tokens.toml:11: api.token.name = \"siem\": another token"), "{error}");
     }
 
     #[test]

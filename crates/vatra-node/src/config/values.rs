@@ -82,3 +82,14 @@ config_enum!(
         Admin = "admin",
     }
 );
+
+impl From<TokenRole> for vatra_api_types::Role {
+    fn from(role: TokenRole) -> Self {
+        match role {
+            TokenRole::Subscriber => Self::Subscriber,
+            TokenRole::Contributor => Self::Contributor,
+            TokenRole::Operator => Self::Operator,
+            TokenRole::Admin => Self::Admin,
+        }
+    }
+}

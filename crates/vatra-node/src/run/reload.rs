@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use tokio::signal::unix::Signal;
 use tokio::sync::{mpsc, oneshot, watch};
-use vatra_api::Api;
+use vatra_api::{Api, Token};
 use vatra_api_types::{ReloadResult, ServiceError, ServiceErrorKind};
 use vatra_replica::Input;
 use vatra_stream::Hub;
@@ -36,16 +36,23 @@ pub(super) struct Reloader {
     pub(super) api: Api<NodeService>,
     pub(super) hub: Hub,
     pub(super) log: LogControl,
+    pub(super) helper: Option<Token>,
 }
 
 impl Reloader {
-    /// Handles reload triggers one at a time, and keeps the charter file up to date.
-    pub(super) async fn run(self, mut hangup: Signal, mut requests: mpsc::Receiver<Reply>) {
+    /// Handles reload triggers one at a time, applies token revocations and keeps the charter file up to date.
+    pub(super) async fn run(self, mut hangup: Signal, mut requests: mpsc::Receiver<Reply>, mut revocations: watch::Receiver<()>) {
         self.sync_charter_file().await;
         loop {
             let reply = tokio::select! {
                 Some(()) = hangup.recv() => None,
                 Some(reply) = requests.recv() => Some(reply),
+                Ok(()) = revocations.changed() => {
+                    let config = self.with_revocations(NodeConfig::clone(&self.config.borrow()));
+                    self.api.reconfigure(api_config(&config, self.helper.as_ref()));
+                    self.config.send_replace(Arc::new(config));
+                    continue;
+                }
                 () = self.shared.charter_changed.notified() => {
                     self.sync_charter_file().await;
                     continue;
@@ -111,7 +118,12 @@ impl Reloader {
             ServiceError::new(ServiceErrorKind::Invalid, format!("{error:#}"))
                 .with_remedy("fix the configuration and reload again; the node is still using the previous one")
         })?;
-        Ok(self.apply(newer))
+        Ok(self.apply(self.with_revocations(newer)))
+    }
+
+    fn with_revocations(&self, mut config: NodeConfig) -> NodeConfig {
+        config.api.apply_revocations(self.shared.site.read(|state| state.revoked_tokens.clone()));
+        config
     }
 
     fn apply(&self, newer: NodeConfig) -> ReloadResult {
@@ -122,6 +134,8 @@ impl Reloader {
             keys.push(change.key.to_owned());
         }
         let config = Arc::new(running.updated_by(newer));
+        self.hub.set_subscribers_max(config.limits.subscribers);
+        self.api.reconfigure(api_config(&config, self.helper.as_ref()));
         self.config.send_replace(config.clone());
         let peer_policy = PeerPolicy::new(config.mesh.peers, &config.peers);
         if self.shared.mailbox.try_post(Urgency::Control, Weight::SMALL, DriverInput::PeerPolicy(peer_policy)).is_err()
@@ -142,8 +156,6 @@ impl Reloader {
             );
         }
         self.origin_rate.store(config.limits.origin_entries_per_second, std::sync::atomic::Ordering::Relaxed);
-        self.hub.set_subscribers_max(config.limits.subscribers);
-        self.api.reconfigure(api_config(&config));
         if let Some(tls) = &config.api.tls {
             tls.certificate.refresh();
         }

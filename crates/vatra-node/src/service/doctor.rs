@@ -73,7 +73,10 @@ impl NodeService {
                 vatra_projection::rows::garbage(&inner.shared.views.reader).is_ok_and(|count| count == u64::MAX);
             facts.store.old_copies = health::old_copies(&config.store.path);
             facts.unapplied = NodeConfig::load(&config.dir)
-                .map(|file| config.changes_to(&file))
+                .map(|mut file| {
+                    file.api.apply_revocations(config.api.revoked.clone());
+                    config.changes_to(&file)
+                })
                 .map_err(|error| format!("{error:#}"));
             Ok(health::diagnose(&facts))
         };

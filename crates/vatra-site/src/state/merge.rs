@@ -42,6 +42,7 @@ pub(crate) struct Changes {
     pub(crate) counters: bool,
     pub(crate) claims: bool,
     pub(crate) quarantine: bool,
+    pub(crate) revoked_tokens: bool,
     /// A subscription was added, removed, confirmed or given a new version.
     pub(crate) definitions: bool,
     /// The position or report of a subscription has advanced.
@@ -94,6 +95,9 @@ impl SiteState {
         for (origin, rule) in &other.quarantine {
             changes.quarantine |= self.merge_quarantine_rule(*origin, rule);
         }
+        for (name, at) in &other.revoked_tokens {
+            changes.revoked_tokens |= self.merge_revoked_token(name, *at);
+        }
         for (name, generation) in &other.removed {
             if self.version(name).generation < *generation && self.is_remembered(name, *generation) {
                 changes.definitions = true;
@@ -112,6 +116,18 @@ impl SiteState {
     /// Returns `false` for a tombstone that would be evicted again at once.
     fn is_remembered(&self, name: &str, generation: u64) -> bool {
         generation > self.evicted_to || self.subscriptions.contains_key(name)
+    }
+
+    fn merge_revoked_token(&mut self, name: &str, at: WallMs) -> bool {
+        if self.revoked_tokens.get(name) >= Some(&at) {
+            return false;
+        }
+        self.revoked_tokens.insert(name.to_owned(), at);
+        if self.revoked_tokens.len() > 2 * super::REVOKED_TOKENS_MAX {
+            let oldest = self.revoked_tokens.iter().min_by_key(|(_, at)| **at).map(|(name, _)| name.clone());
+            oldest.and_then(|name| self.revoked_tokens.remove(&name));
+        }
+        self.revoked_tokens.contains_key(name)
     }
 
     pub(super) fn merge_claim(&mut self, alert: RecordId, claim: &Claim) -> bool {
@@ -218,6 +234,9 @@ impl SiteState {
         for (origin, rule) in &self.quarantine {
             let fragment = SiteState { quarantine: [(*origin, rule.clone())].into(), ..SiteState::default() };
             missing.extend((other.quarantine.get(origin) < Some(rule)).then_some(fragment));
+        }
+        for (name, at) in self.revoked_tokens.iter().filter(|(name, at)| other.revoked_tokens.get(*name) < Some(at)) {
+            missing.push(SiteState { revoked_tokens: [(name.clone(), *at)].into(), ..SiteState::default() });
         }
         let counters = self.fragment(&Scope::Counters);
         missing.extend(other.fragment(&Scope::Counters).merge(&counters).counters.then_some(counters));

@@ -39,6 +39,11 @@ impl Api {
         }))
     }
 
+    /// Returns a client for the same node that authenticates with `token`.
+    pub(crate) fn with_other_token(&self, token: &str) -> Result<Api, Error> {
+        Ok(Api(self.0.clone().with_token(token)?))
+    }
+
     /// Sends a request and waits for its response.
     pub(crate) fn call<E: Endpoint<Response: DeserializeOwned>>(&self, request: E) -> Result<E::Response, Error> {
         wait(self.send(request))

@@ -10,7 +10,7 @@ use super::target::Target;
 
 /// Asks the node to reload its configuration and prints the result.
 pub(super) fn run(target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
-    let response = target.connect()?.call(Reload {})?;
+    let response = target.maintain(&target.connect()?, |api| api.call(Reload {}))?;
     let exit = if response.needs_restart.is_empty() { Exit::Success } else { Exit::Partial };
     if out.is_json() {
         out.json(&response)?;
@@ -34,7 +34,7 @@ pub(super) fn apply(target: &Target) -> anyhow::Result<Exit> {
         Ok(api) => (api, None),
         Err(error) => (target.connect_without_token()?, Some(error)),
     };
-    match api.call(Reload {}) {
+    match target.maintain(&api, |api| api.call(Reload {})) {
         Ok(response) => {
             print_warnings(&response);
             Ok(Exit::Success)

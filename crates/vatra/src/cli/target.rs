@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use anyhow::Context;
 use clap::Args;
-use vatra_node::config::ConfigFile;
+use vatra_client::Error;
+use vatra_node::config::{ADMIN_TOKEN_FILE, ConfigFile, HELPER_TOKEN_FILE};
 
 use super::api::{Api, IO_TIMEOUT, TlsArgs};
 use super::exit::usage;
@@ -51,14 +52,30 @@ impl Target {
         self.tls.check(&url, self.api.is_none() && self.dir.is_some())?;
         let token = match (&self.token, &self.dir) {
             (Some(token), _) => Some(token.trim().to_owned()),
-            (None, Some(dir)) => match read_admin_token(dir) {
+            (None, Some(dir)) => match read_token(&dir.join(ADMIN_TOKEN_FILE)) {
                 Ok(token) => Some(token),
                 // Operators are expected to delete `admin.token` once the token is stored elsewhere.
-                Err(error) => Some(env_var("VATRA_TOKEN")?.ok_or(error)?),
+                Err(error) => Some(env_var("VATRA_TOKEN")?.or_else(|| self.helper_token()).ok_or(error)?),
             },
             (None, None) => env_var("VATRA_TOKEN")?,
         };
         Api::new(&url, token.as_deref(), io_timeout, &self.tls)
+    }
+
+    /// Sends a maintenance request with `api`. If the node rejects its token, for example because the site has revoked
+    /// it, repeats the request with the node's helper token, unless `--token` was given.
+    pub(crate) fn maintain<T>(&self, api: &Api, send: impl Fn(&Api) -> Result<T, Error>) -> Result<T, Error> {
+        let result = send(api);
+        let is_denied = matches!(&result, Err(Error::Rejected(problem)) if matches!(problem.status.as_u16(), 401 | 403));
+        match self.helper_token().filter(|_| is_denied && self.token.is_none()) {
+            Some(token) => send(&api.with_other_token(&token)?),
+            None => result,
+        }
+    }
+
+    /// Returns the token that the running node has written for health checks and maintenance.
+    fn helper_token(&self) -> Option<String> {
+        read_token(&self.dir.as_ref().filter(|_| self.api.is_none())?.join(HELPER_TOKEN_FILE)).ok()
     }
 
     /// Returns an unauthenticated client for the selected node.
@@ -107,9 +124,8 @@ fn connect_address(listen: SocketAddr) -> SocketAddr {
     SocketAddr::new(ip, listen.port())
 }
 
-fn read_admin_token(dir: &Path) -> anyhow::Result<String> {
-    let path = dir.join(vatra_node::config::ADMIN_TOKEN_FILE);
-    let size = fs::metadata(&path).with_context(|| {
+fn read_token(path: &Path) -> anyhow::Result<String> {
+    let size = fs::metadata(path).with_context(|| {
         format!("no API token for this node: {} is missing or inaccessible; set VATRA_TOKEN", path.display())
     })?;
     let size = size.len();
@@ -118,7 +134,7 @@ fn read_admin_token(dir: &Path) -> anyhow::Result<String> {
         "token file {} is {size} bytes, which exceeds the limit of {TOKEN_BYTES_MAX}",
         path.display()
     );
-    let text = fs::read_to_string(&path).with_context(|| format!("failed to read token file {}", path.display()))?;
+    let text = fs::read_to_string(path).with_context(|| format!("failed to read token file {}", path.display()))?;
     Ok(text.trim().to_owned())
 }
 

@@ -1,16 +1,22 @@
 //! `vatra token`: manages the API tokens of a node.
 
+use std::time::Duration;
+
 use anyhow::Context;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
-use vatra_model::MemberCode;
+use vatra_api::{AccessState, SSO_PREFIX};
+use vatra_api_types::RevokeTokenBody;
+use vatra_api_types::routes::RevokeToken;
+use vatra_model::{MemberCode, WallMs};
 use vatra_model::schema::enums::Tlp;
 use vatra_node::config::directory::{lock_files, random_token};
-use vatra_node::config::{CONFIG_FILE, ConfigFile, TOKENS_FILE, TokenConfig, TokenRole, TokensFile, check_token_name};
+use vatra_node::config::{ACCESS_FILE, CONFIG_FILE, ConfigFile, TOKENS_FILE, TokenConfig, TokenRole, TokensFile, check_token_name};
 
 use super::exit::Exit;
+use super::input;
 use super::print::{self, Printer};
 use super::reload;
 use super::target::Target;
@@ -20,9 +26,9 @@ use vatra_store::replace_file;
 pub(crate) enum TokenCommand {
     /// Create a token and print it. It cannot be shown again, because the node stores only its SHA-256 hash.
     Add(AddArgs),
-    /// List tokens with their roles and TLP clearances.
+    /// List tokens with their permissions, expiry and last use, and the people who are signed in.
     List,
-    /// Revoke a token and close the streams opened with it.
+    /// Revoke a token and end the sessions and streams opened with it.
     Remove(RemoveArgs),
 }
 
@@ -44,12 +50,19 @@ pub(crate) struct AddArgs {
     /// there.
     #[arg(long)]
     exercises: bool,
+    /// Reject the token after this time, such as 12h or 90d (default: never).
+    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+    expires_in: Option<Duration>,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct RemoveArgs {
-    /// Name of the token to revoke.
+    /// Name of the token to revoke. With --site, it can also be sso:NAME, which ends the sessions of that person.
     name: String,
+    /// Revoke the tokens of this name at every node of the site, including nodes that are stopped or partitioned now.
+    /// This node must be running.
+    #[arg(long)]
+    site: bool,
 }
 
 fn roles() -> impl TypedValueParser<Value = TokenRole> {
@@ -77,7 +90,15 @@ fn read_tokens(target: &Target) -> anyhow::Result<(Vec<TokenConfig>, TokensFile)
 }
 
 fn add(args: AddArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
-    let AddArgs { name, role, tlp, may_address, exercises } = args;
+    let AddArgs { name, role, tlp, may_address, exercises, expires_in } = args;
+    let now = input::now();
+    let expires = expires_in.map(|duration| now.plus(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)));
+    anyhow::ensure!(
+        expires.is_none_or(|at| at > now && WallMs::parse(&at.to_string()) == Some(at)),
+        "--expires-in: expected a positive duration that ends before the year 9999"
+    );
+    // A token must be newer than an earlier revocation of its name, even if a clock was wrong.
+    let revoked = access_state(target)?.revoked.get(&name).map(|at| at.plus(1));
     let token = random_token()?;
     let lock = lock_files(target.directory()?)?;
     let (mut tokens, file) = read_tokens(target)?;
@@ -95,12 +116,14 @@ fn add(args: AddArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit
         tlp,
         may_address,
         exercises,
+        created: revoked.max(Some(now)),
+        expires,
     })?;
     save(&file, target)?;
     drop(lock);
     // Print the token before the reload, which can fail. The token cannot be recovered later.
     if out.is_json() {
-        out.json(&json!({"name": name, "role": role.as_str(), "tlp": tlp, "exercises": exercises, "token": token}))?;
+        out.json(&json!({"name": name, "role": role.as_str(), "tlp": tlp, "exercises": exercises, "expires": expires, "token": token}))?;
     } else {
         out.line(&token)?;
     }
@@ -112,22 +135,72 @@ fn list(target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let configured = tokens.len();
     file.add_to(&mut tokens)?;
     let files = std::iter::repeat_n(CONFIG_FILE, configured).chain(std::iter::repeat(TOKENS_FILE));
-    let tokens = tokens.iter().zip(files);
-    if out.is_json() {
-        let row = |(token, file): (&TokenConfig, &str)| json!({"name": token.name, "role": token.role.as_str(), "tlp": token.tlp, "may_address": token.may_address, "exercises": token.exercises, "file": file});
-        out.json(&tokens.map(row).collect::<Vec<Value>>())?;
-    } else {
-        let row = |(token, file): (&TokenConfig, &str)| {
-            let exercises = if token.exercises { "yes" } else { "no" };
-            [&token.name, token.role.as_str(), token.tlp.as_str(), exercises, file].map(str::to_owned).to_vec()
+    let (access, now) = (access_state(target)?, input::now());
+    let last_used = |hash: &String| access.last_used.get(hash);
+    let token_row = |(token, file): (&TokenConfig, &str)| {
+        let state = match token.expires {
+            _ if token.is_revoked(&access.revoked) => "revoked",
+            Some(expires) if expires <= now => "expired",
+            _ => "valid",
         };
-        out.table(&["name", "role", "tlp", "exercises", "file"], tokens.map(row).collect())?;
+        json!({
+            "name": token.name, "role": token.role.as_str(), "tlp": token.tlp, "may_address": token.may_address,
+            "exercises": token.exercises, "file": file, "state": state, "created": token.created,
+            "expires": token.expires, "last_used": last_used(&hex::encode(token.sha256)),
+        })
+    };
+    let people = access.sessions.iter().filter(|(_, it)| it.name.starts_with(SSO_PREFIX) && it.expires > now);
+    let people = people.map(|(hash, it)| {
+        json!({"name": it.name, "state": "session", "created": it.created, "expires": it.expires, "last_used": last_used(hash)})
+    });
+    let rows: Vec<Value> = tokens.iter().zip(files).map(token_row).chain(people).collect();
+    if out.is_json() {
+        out.json(&rows)?;
+        return Ok(Exit::Success);
+    }
+    let columns = ["name", "role", "tlp", "exercises", "file", "state", "expires", "last used"];
+    let cell = |row: &Value, column: &str| match &row[column.replace(' ', "_")] {
+        Value::Bool(is_set) => (if *is_set { "yes" } else { "no" }).to_owned(),
+        Value::String(time) if matches!(column, "expires" | "last used") => time.replace('T', " ").chars().take(16).collect(),
+        value => value.as_str().unwrap_or("-").to_owned(),
+    };
+    out.table(&columns, rows.iter().map(|row| columns.map(|column| cell(row, column)).to_vec()).collect())?;
+    Ok(Exit::Success)
+}
+
+/// Returns the sessions, last uses and revocations as the node has last saved them.
+fn access_state(target: &Target) -> anyhow::Result<AccessState> {
+    // The node replaces a corrupt file when it starts, and it must not prevent the creation of an emergency token.
+    Ok(AccessState::read(&target.directory()?.join(ACCESS_FILE)).unwrap_or_default())
+}
+
+fn remove_at_site(name: &str, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
+    let request = || RevokeToken { body: RevokeTokenBody { name: name.to_owned() } };
+    let revocation = target.maintain(&target.connect()?, |api| api.call(request()))?;
+    if target.dir.is_some() {
+        let _lock = lock_files(target.directory()?)?;
+        let (configured, file) = read_tokens(target)?;
+        match file.without(name) {
+            Some(file) => save(&file?, target)?,
+            None if name.starts_with(SSO_PREFIX) => print::hint("to prevent a new sign-in, disable the account at the identity provider"),
+            None if configured.iter().any(|token| token.name == name) => {}
+            None => print::warning("this node has no token of that name; check the spelling with `vatra token list` on the other nodes"),
+        }
+    }
+    if out.is_json() {
+        out.json(&revocation)?;
+    } else {
+        out.line(&format!("revoked {} for this site", print::sanitize(name)))?;
+        print::note("the other nodes apply the revocation as soon as they and this node are in a majority of the site");
     }
     Ok(Exit::Success)
 }
 
 fn remove(args: &RemoveArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let name = &args.name;
+    if args.site {
+        return remove_at_site(name, target, out);
+    }
     let lock = lock_files(target.directory()?)?;
     let (configured, file) = read_tokens(target)?;
     if configured.iter().any(|token| token.name == *name) {

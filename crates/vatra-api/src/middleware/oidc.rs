@@ -1,0 +1,323 @@
+//! Single sign-on with OpenID Connect Core 1.0: the authorization code flow with PKCE (RFC 7636).
+//!
+//! The node keeps no state for a sign-in in progress, so unauthenticated clients cannot fill a table. The browser holds
+//! a random secret in a cookie, and the `state`, the `nonce` and the PKCE verifier are all derived from that secret.
+//! The provider is contacted only during a sign-in. See ADR 0087.
+
+use std::collections::BTreeMap;
+use std::error::Error;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use std::{fmt, io};
+
+use axum::http::header::{COOKIE, HeaderMap};
+use base64::Engine as _;
+use base64::prelude::BASE64_URL_SAFE_NO_PAD;
+use openidconnect::core::{CoreAuthenticationFlow, CoreClient, CoreGenderClaim, CoreProviderMetadata};
+use openidconnect::url::Url;
+use openidconnect::{
+    AdditionalClaims, AuthorizationCode, ClientId, ClientSecret, CsrfToken, EndpointMaybeSet, EndpointNotSet,
+    EndpointSet, HttpRequest, HttpResponse, IssuerUrl, Nonce, OAuth2TokenResponse as _, PkceCodeChallenge,
+    PkceCodeVerifier, RedirectUrl, RequestTokenError, Scope, TokenResponse as _, UserInfoClaims,
+};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use sha2::{Digest as _, Sha256};
+use subtle::ConstantTimeEq as _;
+use tokio::sync::{Mutex, Semaphore};
+use vatra_api_types::Role;
+use vatra_client::reqwest;
+use vatra_model::schema::enums::Tlp;
+
+/// Timeout for one request to the provider.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum size of a response from the provider, in bytes.
+const RESPONSE_BYTES_MAX: usize = 1 << 20;
+/// Time for which the provider's metadata, or a failure to fetch it, is reused.
+const METADATA_TTL: Duration = Duration::from_secs(5);
+/// Maximum number of concurrent code exchanges.
+const EXCHANGES_MAX: usize = 8;
+
+/// Settings of the identity provider.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct OidcConfig {
+    /// Issuer identifier, exactly as the provider states it.
+    pub issuer: String,
+    /// Client ID of this node at the provider.
+    pub client_id: String,
+    /// Client secret, or `None` for a public client.
+    pub client_secret: Option<String>,
+    /// URL of this node's console, to which the provider sends the browser back.
+    pub redirect_url: String,
+    /// File with the CA certificates for the provider, or `None` to use those of the system.
+    pub ca_file: Option<PathBuf>,
+    /// Scopes to request in addition to `openid`.
+    pub scopes: Vec<String>,
+    /// Claim that contains the person's name.
+    pub name_claim: String,
+    /// Claim that lists the person's groups.
+    pub groups_claim: String,
+    /// Permissions by group. The first rule that matches applies.
+    pub groups: Vec<GroupRule>,
+}
+
+/// The permissions of the members of one group.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct GroupRule {
+    /// Name of the group at the provider.
+    pub name: String,
+    /// Permission level.
+    pub role: Role,
+    /// Most restrictive TLP label that the members may read.
+    pub clearance: Tlp,
+}
+
+impl fmt::Debug for OidcConfig {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("OidcConfig").field("issuer", &self.issuer).finish_non_exhaustive()
+    }
+}
+
+/// The two cookies of single sign-on.
+#[derive(Clone, Copy)]
+pub(crate) enum Cookie {
+    /// The secret of a sign-in in progress.
+    Login,
+    /// The secret of a session.
+    Session,
+}
+
+impl OidcConfig {
+    /// Returns whether `url` uses HTTPS, or HTTP to a loopback address.
+    #[must_use]
+    pub fn is_secure_url(url: &str) -> bool {
+        Url::parse(url).is_ok_and(|url| url.scheme() == "https" || (url.scheme() == "http" && is_loopback(&url)))
+    }
+
+    pub(crate) fn rule_for(&self, groups: &[String]) -> Option<&GroupRule> {
+        self.groups.iter().find(|rule| groups.contains(&rule.name))
+    }
+
+    /// Browsers share cookies between the ports of a host, so the name depends on the console's URL.
+    fn cookie_name(&self, cookie: Cookie) -> String {
+        let prefix = if self.redirect_url.starts_with("https:") { "__Host-" } else { "" };
+        let purpose = match cookie {
+            Cookie::Login => "login",
+            Cookie::Session => "session",
+        };
+        format!("{prefix}vatra-{purpose}-{}", hex::encode(&Sha256::digest(&self.redirect_url)[..4]))
+    }
+
+    /// Returns a `Set-Cookie` value (RFC 6265). A lifetime of 0 seconds deletes the cookie.
+    pub(crate) fn set_cookie(&self, cookie: Cookie, value: &str, seconds: u64) -> String {
+        let name = self.cookie_name(cookie);
+        let secure = if name.starts_with("__Host-") { "; Secure" } else { "" };
+        format!("{name}={value}; Max-Age={seconds}; Path=/; HttpOnly; SameSite=Strict{secure}")
+    }
+
+    pub(crate) fn read_cookie<'h>(&self, cookie: Cookie, headers: &'h HeaderMap) -> Option<&'h str> {
+        let name = self.cookie_name(cookie);
+        let mut pairs = headers.get_all(COOKIE).iter().flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
+        str::from_utf8(pairs.find_map(|pair| pair.trim_ascii().strip_prefix(name.as_bytes())?.strip_prefix(b"="))?).ok()
+    }
+}
+
+/// Failure of a sign-in.
+#[derive(Clone, Debug)]
+pub(crate) enum SignInError {
+    /// The provider is unreachable, or its response is malformed.
+    Unavailable(String),
+    /// The credentials are invalid. `reason` is safe for the audit log.
+    Rejected { reason: &'static str, detail: String },
+}
+
+/// A person whom the provider has authenticated.
+pub(crate) struct Person {
+    /// The provider's permanent identifier.
+    pub(crate) subject: String,
+    pub(crate) name: String,
+    pub(crate) groups: Vec<String>,
+}
+
+type Client = CoreClient<EndpointSet, EndpointNotSet, EndpointNotSet, EndpointNotSet, EndpointMaybeSet, EndpointMaybeSet>;
+type Discovered = Result<Arc<(Client, reqwest::Client)>, SignInError>;
+
+/// Claims other than the standard ones.
+#[derive(Debug, Serialize, Deserialize)]
+struct OtherClaims(BTreeMap<String, Value>);
+
+impl AdditionalClaims for OtherClaims {}
+
+/// The connection to the identity provider.
+pub(crate) struct Provider {
+    cached: Mutex<Option<(Instant, Arc<OidcConfig>, Discovered)>>,
+    exchanges: Semaphore,
+}
+
+impl Provider {
+    pub(crate) fn new() -> Provider {
+        Provider { cached: Mutex::default(), exchanges: Semaphore::new(EXCHANGES_MAX) }
+    }
+
+    /// Returns the URL at which the browser that holds `secret` signs in.
+    pub(crate) async fn authorization_url(&self, config: &Arc<OidcConfig>, secret: &str) -> Result<String, SignInError> {
+        let (state, nonce) = (CsrfToken::new(derive(secret, "state")), Nonce::new(derive(secret, "nonce")));
+        let verifier = PkceCodeVerifier::new(derive(secret, "verifier"));
+        let discovered = self.discover(config).await?;
+        let request = discovered.0.authorize_url(CoreAuthenticationFlow::AuthorizationCode, || state, || nonce);
+        let request = request.set_pkce_challenge(PkceCodeChallenge::from_code_verifier_sha256(&verifier));
+        Ok(request.add_scopes(config.scopes.iter().cloned().map(Scope::new)).url().0.into())
+    }
+
+    /// Redeems an authorization code, and verifies the signature, issuer, audience, expiry and nonce of the ID token.
+    pub(crate) async fn authenticate(
+        &self,
+        config: &Arc<OidcConfig>,
+        secret: &str,
+        state: &str,
+        code: String,
+    ) -> Result<Person, SignInError> {
+        if !bool::from(state.as_bytes().ct_eq(derive(secret, "state").as_bytes())) {
+            return Err(rejected("invalid state", "the sign-in was started in another browser or tab"));
+        }
+        let _permit = self.exchanges.acquire().await.map_err(|error| unavailable(&error))?;
+        let discovered = self.discover(config).await?;
+        let (client, http) = &*discovered;
+        let send = |request| send(http.clone(), request);
+        let request = client.exchange_code(AuthorizationCode::new(code)).map_err(|error| unavailable(&error))?;
+        let request = request.set_pkce_verifier(PkceCodeVerifier::new(derive(secret, "verifier")));
+        let response = request.request_async(&send).await.map_err(|error| match error {
+            RequestTokenError::ServerResponse(response) => rejected("invalid authorization code", response),
+            error => unavailable(&error),
+        })?;
+        let id_token = response.id_token().ok_or_else(|| rejected("invalid ID token", "the provider sent none"))?;
+        let verified = id_token.claims(&client.id_token_verifier(), &Nonce::new(derive(secret, "nonce")));
+        let subject = verified.map_err(|error| rejected("invalid ID token", error))?.subject().clone();
+        // The names of the claims are configurable, so read them from the verified payload.
+        let payload = id_token.to_string().split('.').nth(1).and_then(|part| BASE64_URL_SAFE_NO_PAD.decode(part).ok());
+        let mut sources: Vec<Value> = Vec::from_iter(payload.and_then(|json| serde_json::from_slice(&json).ok()));
+        // With the code flow, a provider may return these claims only from the UserInfo endpoint (Core, section 5.4).
+        if [&config.name_claim, &config.groups_claim].iter().any(|name| claim(&sources, name).is_none())
+            && let Ok(request) = client.user_info(response.access_token().clone(), Some(subject.clone()))
+        {
+            let info: UserInfoClaims<OtherClaims, CoreGenderClaim> =
+                request.request_async(&send).await.map_err(|error| unavailable(&error))?;
+            sources.extend(serde_json::to_value(info).ok());
+        }
+        let groups = match claim(&sources, &config.groups_claim) {
+            Some(Value::Array(groups)) => groups.iter().filter_map(Value::as_str).map(str::to_owned).collect(),
+            single => Vec::from_iter(single.and_then(Value::as_str).map(str::to_owned)),
+        };
+        let name = claim(&sources, &config.name_claim).and_then(Value::as_str).unwrap_or(&subject).to_owned();
+        Ok(Person { subject: subject.to_string(), name, groups })
+    }
+
+    async fn discover(&self, config: &Arc<OidcConfig>) -> Discovered {
+        // Concurrent sign-ins wait for one request, so that anonymous clients cannot flood the provider.
+        let mut cached = self.cached.lock().await;
+        match &*cached {
+            Some((at, used, result)) if at.elapsed() < METADATA_TTL && used == config => result.clone(),
+            _ => {
+                let result = discover(config).await;
+                cached.insert((Instant::now(), config.clone(), result)).2.clone()
+            }
+        }
+    }
+}
+
+/// Fetches the provider's metadata and signing keys (OpenID Connect Discovery 1.0).
+async fn discover(config: &Arc<OidcConfig>) -> Discovered {
+    let settings = config.clone();
+    let http = tokio::task::spawn_blocking(move || http_client(&settings)).await.map_err(|error| unavailable(&error))?;
+    let http = http.map_err(|error| unavailable(&*error))?;
+    let issuer = IssuerUrl::new(config.issuer.clone()).map_err(|error| unavailable(&error))?;
+    let redirect = RedirectUrl::new(config.redirect_url.clone()).map_err(|error| unavailable(&error))?;
+    let metadata = CoreProviderMetadata::discover_async(issuer, &|request| send(http.clone(), request)).await;
+    let metadata = metadata.map_err(|error| unavailable(&error))?;
+    if !OidcConfig::is_secure_url(metadata.authorization_endpoint()) {
+        return Err(SignInError::Unavailable("its authorization endpoint does not use HTTPS".to_owned()));
+    }
+    let (id, secret) = (ClientId::new(config.client_id.clone()), config.client_secret.clone().map(ClientSecret::new));
+    Ok(Arc::new((CoreClient::from_provider_metadata(metadata, id, secret).set_redirect_uri(redirect), http)))
+}
+
+fn http_client(config: &OidcConfig) -> Result<reqwest::Client, Box<dyn Error + Send + Sync>> {
+    let read = |path: &PathBuf| std::fs::read_to_string(path).map_err(|error| format!("{}: {error}", path.display()));
+    let tls = vatra_sinks::client_config(config.ca_file.as_ref().map(read).transpose()?.as_deref(), None, None)?;
+    let builder = reqwest::Client::builder().tls_backend_preconfigured((*tls).clone());
+    let builder = builder.redirect(reqwest::redirect::Policy::none()).timeout(REQUEST_TIMEOUT);
+    Ok(if is_loopback(&Url::parse(&config.issuer)?) { builder.no_proxy() } else { builder }.build()?)
+}
+
+async fn send(client: reqwest::Client, request: HttpRequest) -> io::Result<HttpResponse> {
+    if !OidcConfig::is_secure_url(&request.uri().to_string()) {
+        return Err(io::Error::other("one of its endpoints does not use HTTPS"));
+    }
+    let mut response = client.execute(request.try_into().map_err(io::Error::other)?).await.map_err(io::Error::other)?;
+    let mut result = HttpResponse::new(Vec::new());
+    (*result.status_mut(), *result.headers_mut()) = (response.status(), response.headers().clone());
+    while let Some(chunk) = response.chunk().await.map_err(io::Error::other)? {
+        if result.body().len() + chunk.len() > RESPONSE_BYTES_MAX {
+            return Err(io::Error::other(format!("its response exceeds {RESPONSE_BYTES_MAX} bytes")));
+        }
+        result.body_mut().extend_from_slice(&chunk);
+    }
+    Ok(result)
+}
+
+/// Returns the claim `name` from the first source that has it. Dots select a nested claim, as in `realm_access.roles`.
+fn claim<'c>(sources: &'c [Value], name: &str) -> Option<&'c Value> {
+    let find = |claims: &'c Value| claims.get(name).or_else(|| name.split('.').try_fold(claims, |it, key| it.get(key)));
+    sources.iter().find_map(find)
+}
+
+/// Returns 43 characters that depend on `secret` and `purpose`, and reveal neither.
+fn derive(secret: &str, purpose: &str) -> String {
+    BASE64_URL_SAFE_NO_PAD.encode(Sha256::digest(format!("vatra oidc {purpose} v1 {secret}")))
+}
+
+fn is_loopback(url: &Url) -> bool {
+    matches!(url.host_str(), Some("localhost" | "127.0.0.1" | "[::1]"))
+}
+
+fn rejected(reason: &'static str, detail: impl ToString) -> SignInError {
+    SignInError::Rejected { reason, detail: format!("{reason}: {}", detail.to_string()) }
+}
+
+fn unavailable(error: &dyn Error) -> SignInError {
+    let causes = std::iter::successors(Some(error), |cause| (*cause).source());
+    SignInError::Unavailable(Vec::from_iter(causes.map(ToString::to_string)).join(": "))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn claims_are_found_by_name_or_path_in_the_first_source_that_has_them() {
+        let sources = [json!({"a.example/roles": 1, "realm": {"roles": 2}}), json!({"groups": 3, "a.example/roles": 4})];
+        let found = ["a.example/roles", "realm.roles", "groups", "realm.groups"].map(|name| claim(&sources, name));
+        assert_eq!(found, [Some(&json!(1)), Some(&json!(2)), Some(&json!(3)), None]);
+    }
+
+    #[test]
+    fn cookie_is_secure_over_https_and_specific_to_its_console() {
+        let config = |url: &str| OidcConfig { redirect_url: url.to_owned(), ..OidcConfig::default() };
+        let (one, other) = (config("https://node.example:4443/"), config("https://node.example:4444/"));
+        let line = one.set_cookie(Cookie::Session, "secret", 60);
+        assert!(line.starts_with("__Host-") && line.ends_with("HttpOnly; SameSite=Strict; Secure"), "{line}");
+        let sent = format!("theme=dark; {}", line.split(';').next().unwrap());
+        let headers = HeaderMap::from_iter([(COOKIE, sent.parse().unwrap())]);
+        assert_eq!(one.read_cookie(Cookie::Session, &headers), Some("secret"));
+        assert_eq!(one.read_cookie(Cookie::Login, &headers).or(other.read_cookie(Cookie::Session, &headers)), None);
+    }
+
+    #[test]
+    fn plain_http_is_accepted_only_on_loopback() {
+        assert!(["https://id.example", "http://127.0.0.1:9/"].into_iter().all(OidcConfig::is_secure_url));
+        assert!(!["http://id.example", "http://localhost.example", "id"].into_iter().any(OidcConfig::is_secure_url));
+    }
+}
