@@ -8,6 +8,7 @@
 
 mod cursor;
 mod queue;
+mod restore;
 mod verifier;
 mod writer;
 
@@ -24,6 +25,7 @@ use vatra_model::WallMs;
 
 pub(crate) use self::cursor::Cursor;
 pub(crate) use self::queue::{Disclosure, Reads};
+pub(crate) use self::restore::restore;
 pub use self::verifier::{Verdict, Verifier};
 pub(crate) use self::writer::{AuditHealth, AuditWriter};
 

@@ -4,6 +4,7 @@
 //! error about a setting gives the file, line, key, value and the expected values.
 
 mod admission;
+pub(crate) mod backup_keys;
 mod changes;
 pub mod directory;
 mod error;
@@ -40,6 +41,7 @@ use vatra_transport::DialAddress;
 use crate::site::host::is_sibling;
 
 pub use self::admission::NotAdmitted;
+pub use self::backup_keys::BackupRecipients;
 pub use self::changes::Change;
 pub use self::error::ConfigError;
 pub use self::file::{ConfigFile, decode_certificate};
@@ -47,7 +49,7 @@ pub use self::kind::FileKind;
 pub use self::mesh::{FallbackSettings, MeshConfig, ProxySetting};
 pub use self::tokens::{TokensFile, check_token_name};
 pub use self::values::{EngineKind, LogLevel, PeerSource, TokenRole};
-use crate::config::keys::{Key, KeyKind};
+use crate::config::keys::{Key, KeyKind, Purpose};
 use crate::core::SealingConfig;
 
 /// Name of the configuration file in a node directory.
@@ -88,6 +90,12 @@ pub struct NodeConfig {
     pub charter_file: PathBuf,
     /// Sealing keys and the `[sealing]` settings.
     pub sealing: SealingConfig,
+    /// Whether the node is meant to run without sealing keys.
+    pub is_relay_only: bool,
+    /// The keys to which backups are encrypted, in addition to the node's own.
+    pub backup_recipients: BackupRecipients,
+    /// The readable root key files in and next to the node directory. Empty in a lab.
+    pub root_keys: Vec<PathBuf>,
     /// The destinations that sinks may deliver to, or `None` if they are not restricted.
     pub allowed_destinations: Option<Vec<Destination>>,
     /// The values that blocklist feeds must never cover.
@@ -196,6 +204,11 @@ impl StoreConfig {
     pub fn index_path(&self) -> PathBuf {
         self.path.with_extension("index")
     }
+
+    /// Returns the directory of the inbox, which is next to the store.
+    pub fn inbox_path(&self) -> PathBuf {
+        self.path.with_extension("inbox")
+    }
 }
 
 /// Peer, from one `[[peer]]` table.
@@ -282,7 +295,21 @@ impl NodeConfig {
     /// Returns the first problem found in the node's files.
     pub fn load_unadmitted(dir: &Path) -> anyhow::Result<NodeConfig> {
         let file = ConfigFile::read(dir)?;
-        let identity = file.identity()?;
+        let mut config = NodeConfig::from_file(dir, &file, file.identity()?)?;
+        if config.key.purpose() == Purpose::Real {
+            config.root_keys = keys::root_keys_near(dir);
+        }
+        Ok(config)
+    }
+
+    /// Loads an extracted backup, in which the key and the charter have their default names.
+    pub(crate) fn load_archived(dir: &Path) -> anyhow::Result<NodeConfig> {
+        let file = ConfigFile::read(dir)?;
+        let identity = file::Identity { key_file: KEY_FILE.into(), charter_file: CHARTER_FILE.into(), ..file.identity()? };
+        NodeConfig::from_file(dir, &file, identity)
+    }
+
+    fn from_file(dir: &Path, file: &ConfigFile, identity: file::Identity) -> anyhow::Result<NodeConfig> {
         let key = Key::load(&dir.join(&identity.key_file), KeyKind::Node)?;
         let certified = identity.certificate.certificate();
         if certified.key.0 != key.public() {
@@ -314,6 +341,9 @@ impl NodeConfig {
         Ok(NodeConfig {
             dir: dir.to_owned(),
             sealing: SealingConfig { keys: sealing::load(dir)?, hold: file.hold(identity.member, &charter)? },
+            is_relay_only: file.is_relay_only(),
+            backup_recipients: file.backup_recipients()?,
+            root_keys: Vec::new(),
             allowlist: Arc::new(file.allowlist()?),
             allowed_destinations: file.allowed_destinations()?,
             mesh,

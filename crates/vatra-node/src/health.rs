@@ -7,6 +7,7 @@
 //! something that an operator can check.
 
 mod audit;
+mod configuration;
 pub(crate) mod deletions;
 pub mod disk_wait;
 mod facts;
@@ -24,6 +25,8 @@ mod sinks;
 mod sources;
 mod stopped;
 
+pub use self::configuration::exposed_root_keys;
+pub(crate) use self::configuration::review;
 pub(crate) use self::facts::{
     ApiCertificate, Facts, NodePaths, RevokedEntries, SharedKey, StoreFacts, TrafficCounters, free_space, old_copies,
 };
@@ -50,6 +53,7 @@ const STARTUP_GRACE_MS: u64 = 15_000;
 pub(crate) fn diagnose(facts: &Facts) -> Diagnosis {
     let mut findings = Findings::default();
     local::check(facts, &mut findings);
+    findings.0.extend(facts.configuration.iter().cloned());
     deletions::check(&facts.store.deletions, facts.identity.2, &mut findings);
     network::check(facts, &mut findings);
     peers::check(facts, &mut findings);

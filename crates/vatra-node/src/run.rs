@@ -266,7 +266,7 @@ impl Node {
         let metrics = Arc::new(Metrics::register(registry));
         mesh_metrics::register(registry, mesh.clone());
         // Opening the core creates the fence, so check for it first.
-        let ledger = ledger_file::load(&config.dir, fence_path(config).exists());
+        let ledger = ledger_file::load(&config.dir, fence_path(&config.dir).exists());
         let (mut core, store_id) = NodeCore::open(config, metrics.clone(), clock.now())?;
         let reader = &core.views().reader.clone();
         let end = reader.last_position()?;

@@ -55,7 +55,7 @@ pub(crate) fn lab(lab: &Path, members: &[&str], first_port: u16, peers: PeerSour
     let charter = Charter::from_first_epoch(signed).expect("all members have signed").encode();
     let dirs: Vec<PathBuf> = names.iter().map(|name| lab.join(format!("{name}-1"))).collect();
     let node = |index: usize| {
-        let plan = NodePlan {
+        let plan = NodePlan { relay_only: false,
             site: names[index].clone(),
             node: format!("{}-1", names[index]),
             mesh: address(2 * index),

@@ -37,6 +37,7 @@ mod quarantine;
 mod reload;
 mod sealing_keys;
 mod shell;
+mod signing;
 mod sink;
 mod source;
 mod status;

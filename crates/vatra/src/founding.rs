@@ -13,6 +13,7 @@ mod member;
 pub(crate) mod node_register;
 pub(crate) mod passphrase;
 mod signing_log;
+pub(crate) mod signing_request;
 
 use std::path::Path;
 

@@ -46,6 +46,8 @@ pub struct NodePlan {
     pub purpose: Purpose,
     /// Storage engine.
     pub engine: EngineKind,
+    /// Whether the node is meant to run without sealing keys.
+    pub relay_only: bool,
 }
 
 impl NodePlan {
@@ -54,9 +56,7 @@ impl NodePlan {
     /// Writes nothing if any of the node's files already exists.
     pub fn create(&self, dir: &Path, member: MemberCode, root: &Key, now: WallMs) -> anyhow::Result<SignedCertificate> {
         self.check(dir)?;
-        let path = |name: &str| dir.join(name);
-        create_private_dir(dir)?;
-        let key = Key::create(&path(KEY_FILE), KeyKind::Node, self.purpose)?;
+        let key = Key::random(KeyKind::Node, self.purpose)?;
         let certificate = NodeCertificate {
             member,
             site: self.site.clone(),
@@ -67,14 +67,23 @@ impl NodePlan {
             serial: now.0,
         };
         let certificate = certificate.sign(&root.secret())?;
+        self.install(dir, &key, &certificate, now).map(|()| certificate)
+    }
+
+    /// Like [`NodePlan::create`], for a `key` that has been certified already.
+    pub fn install(&self, dir: &Path, key: &Key, certificate: &SignedCertificate, now: WallMs) -> anyhow::Result<()> {
+        self.check(dir)?;
+        let path = |name: &str| dir.join(name);
+        create_private_dir(dir)?;
+        key.write(&path(KEY_FILE), KeyKind::Node)?;
         let token = random_token()?;
         write_new(&path(ADMIN_TOKEN_FILE), format!("{token}\n").as_bytes(), 0o600)?;
         if let Some(charter) = &self.charter {
             write_new(&path(CHARTER_FILE), charter, 0o644)?;
         }
         ledger_file::mark_new_node(dir).with_context(|| dir.display().to_string())?;
-        write_new(&path(CONFIG_FILE), self.config_text(&certificate, &token, now).as_bytes(), 0o600)?;
-        Ok(certificate)
+        write_new(&path(CONFIG_FILE), self.config_text(certificate, &token, now).as_bytes(), 0o600)?;
+        Ok(())
     }
 
     /// Validates the plan and checks that none of the node's files exists, without writing anything.
@@ -109,7 +118,8 @@ impl NodePlan {
              [api]\nlisten = \"{api}\"\n\n\
              # The token is in {ADMIN_TOKEN_FILE}. Store it securely elsewhere, then delete that file.\n\
              [[api.token]]\nname = \"admin\"\nsha256 = \"{sha256}\"\nrole = \"admin\"\ntlp = \"red\"\ncreated = \"{now}\"\n\n\
-             [store]\npath = \"store\"\nengine = \"{engine}\"\ncache_mib = 8\n",
+             [store]\npath = \"store\"\nengine = \"{engine}\"\ncache_mib = 8\n{sealing}",
+            sealing = if self.relay_only { "\n[sealing]\nrelay_only = true\n" } else { "" },
             name = certified.node,
             member = certified.member,
             site = certified.site,
@@ -125,25 +135,39 @@ impl NodePlan {
 
 /// Generates and certifies a new key for a stopped node, and deletes the old key file.
 pub fn replace_key(dir: &Path, config: &NodeConfig, root: &Key, now: WallMs) -> anyhow::Result<SignedCertificate> {
-    let _lock = lock_files(dir)?;
-    let file = ConfigFile::read(dir)?;
-    // Use a new file name, so that one atomic write of `node.toml` switches both the key and the certificate.
-    let name = format!("node-{}.key", now.0);
-    let key = Key::create(&dir.join(&name), KeyKind::Node, config.key.purpose())?;
+    let key = Key::random(KeyKind::Node, config.key.purpose())?;
     let previous = config.certificate.certificate();
     let certificate =
         NodeCertificate { key: NodeKey(key.public()), not_before: now, serial: now.0, ..previous.clone() };
     let certificate = certificate.sign(&root.secret())?;
-    // A key that was revoked before its rotation may have been stolen, so the new key does not take over its sinks.
-    if !config.charter.is_revoked(config.member, &previous.key) {
+    let is_routine = !config.charter.is_revoked(config.member, &previous.key);
+    install_key(dir, config, &key, &certificate, is_routine).map(|()| certificate)
+}
+
+/// Makes a stopped node use the certified `key`, and deletes the old key file.
+///
+/// Only after a routine rotation does the node keep trusting the sinks and backups of the old key. A key that was revoked
+/// before its rotation may have been stolen.
+pub fn install_key(
+    dir: &Path,
+    config: &NodeConfig,
+    key: &Key,
+    certificate: &SignedCertificate,
+    is_routine: bool,
+) -> anyhow::Result<()> {
+    let _lock = lock_files(dir)?;
+    let file = ConfigFile::read(dir)?;
+    // Use a new file name, so that one atomic write of `node.toml` switches both the key and the certificate.
+    let name = format!("node-{}.key", certificate.certificate().serial);
+    replace_file(&dir.join(&name), key.to_text(KeyKind::Node, None)?.as_bytes()).with_context(|| dir.display().to_string())?;
+    if is_routine {
         super::retired_keys::add(dir, &config.key).with_context(|| dir.display().to_string())?;
     }
     let text = file.with_key(&BASE64_STANDARD.encode(certificate.encode()), &name);
     replace_file(&dir.join(CONFIG_FILE), text.as_bytes()).with_context(|| dir.display().to_string())?;
     let old = dir.join(file.identity()?.key_file);
     fs::remove_file(&old)
-        .with_context(|| format!("failed to delete the old key {}; delete it manually", old.display()))?;
-    Ok(certificate)
+        .with_context(|| format!("failed to delete the old key {}; delete it manually", old.display()))
 }
 
 /// Generates a random 256-bit API token, encoded as URL-safe base64.

@@ -331,6 +331,29 @@ impl ConfigFile {
         self.raw.sealing.hold.iter().map(member).collect()
     }
 
+    /// Returns `sealing.relay_only`.
+    pub(crate) fn is_relay_only(&self) -> bool {
+        self.raw.sealing.relay_only
+    }
+
+    /// Returns `backup.recipients`.
+    pub(super) fn backup_recipients(&self) -> Result<super::BackupRecipients, ConfigError> {
+        let mut recipients = super::BackupRecipients::default();
+        for raw in &self.raw.backup.recipients {
+            // Do not repeat the value, which may be the secret key by mistake.
+            recipients.add(raw.get_ref()).map_err(|error| self.source.secret_error("backup.recipients", raw, error))?;
+        }
+        Ok(recipients)
+    }
+
+    /// Returns the paths of all certificate and key files for TLS, as they are written in the file.
+    pub(crate) fn tls_files(&self) -> impl Iterator<Item = &Path> {
+        let (api, mesh) = (&self.raw.api, &self.raw.mesh);
+        let of_api = api.tls.iter().flat_map(|tls| [&tls.certificate_file, &tls.key_file].into_iter().chain(&tls.client_ca_file));
+        let of_mesh = mesh.tls.iter().flat_map(|tls| [&tls.certificate_file, &tls.key_file]).chain(&mesh.ca_file);
+        of_api.map(Spanned::get_ref).chain(of_mesh).chain(api.oidc.iter().flat_map(|oidc| &oidc.ca_file)).map(Path::new)
+    }
+
     /// Returns `sinks.allow`, if it is set.
     pub(super) fn allowed_destinations(&self) -> Result<Option<Vec<Destination>>, ConfigError> {
         let parse =

@@ -16,6 +16,11 @@ use vatra_seal::passphrase;
 /// Maximum number of bytes read from a key file.
 const KEY_FILE_BYTES_MAX: u64 = 4096;
 
+/// Name of the root key file in a member's key directory.
+pub const ROOT_FILE: &str = "root.key";
+/// Maximum number of items per directory that [`root_keys_near`] examines.
+const SEARCHED_ITEMS_MAX: usize = 256;
+
 /// Role of a key. Loading checks the kind, so that a key cannot be used in the wrong role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum KeyKind {
@@ -233,6 +238,22 @@ impl Key {
     pub fn seed(&self) -> &[u8; 32] {
         &self.seed
     }
+}
+
+/// Returns whether the key file at `path` has a passphrase, or `None` if it is not a readable key file.
+pub(crate) fn is_encrypted(path: &Path) -> Option<bool> {
+    // Opening a named pipe would block.
+    let bytes = path.is_file().then(|| super::read_file(path, KEY_FILE_BYTES_MAX as usize).ok())??;
+    toml::from_slice::<KeyFile>(&bytes).ok().map(|file| file.passphrase)
+}
+
+/// Returns the readable root key files in `dir`, in its parent, and in the subdirectories of both.
+pub(super) fn root_keys_near(dir: &Path) -> Vec<PathBuf> {
+    let dir = dir.canonicalize().unwrap_or_else(|_| dir.to_owned());
+    let bases = || dir.ancestors().take(2);
+    let items = bases().flat_map(|base| base.read_dir().into_iter().flatten().flatten().take(SEARCHED_ITEMS_MAX));
+    let files = items.map(|item| item.path()).chain(bases().map(Path::to_owned)).map(|dir| dir.join(ROOT_FILE));
+    std::collections::BTreeSet::from_iter(files.filter(|file| is_encrypted(file).is_some())).into_iter().collect()
 }
 
 /// Creates a file with permissions `mode`, writes `bytes` and syncs it. Fails if the file exists.

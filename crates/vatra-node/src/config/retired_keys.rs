@@ -1,4 +1,4 @@
-//! The record of a node's earlier keys, which lets the node keep its sinks across a routine key rotation.
+//! The record of a node's earlier keys, which lets the node keep its sinks and backups across a routine key rotation.
 
 use std::io;
 use std::path::Path;
@@ -12,9 +12,8 @@ use super::keys::Key;
 use super::read_file;
 
 /// Name of the file in the node directory. Each line has a public key and its local secret, in hexadecimal.
-const FILE: &str = "retired-keys";
-/// Maximum number of keys in the file. The node signs its sinks again at its first start after a rotation, so it
-/// normally needs only the last one.
+pub(crate) const FILE: &str = "retired-keys";
+/// Maximum number of keys in the file. A backup that was encrypted only to an older key cannot be restored.
 const KEYS_MAX: usize = 16;
 
 /// A key of this node, with the key that encrypts the sinks that it created while the node was relay-only.
@@ -24,7 +23,7 @@ pub(crate) struct OwnKey {
 }
 
 /// Derives a secret that does not reveal the node key, so that it can be kept after the key has been deleted.
-fn local_secret(key: &Key) -> [u8; 32] {
+pub(super) fn local_secret(key: &Key) -> [u8; 32] {
     Sha256::new().chain_update("vatra local secret v1").chain_update(key.seed()).finalize().into()
 }
 
@@ -46,6 +45,12 @@ pub(super) fn add(dir: &Path, key: &Key) -> io::Result<()> {
 
 /// Returns the node's `current` key, followed by its retired keys.
 pub(crate) fn own_keys(dir: &Path, current: &Key) -> Vec<OwnKey> {
+    let own = |(key, secret)| OwnKey { key, settings: SettingsKey::derive(&secret) };
+    local_secrets(dir, current).into_iter().map(own).collect()
+}
+
+/// Like [`own_keys`], with the local secret of each key.
+pub(crate) fn local_secrets(dir: &Path, current: &Key) -> Vec<(NodeKey, [u8; 32])> {
     let lines = read_lines(dir).unwrap_or_else(|error| {
         tracing::error!(%error, file = FILE, "failed to read retired keys; sinks that they created are paused");
         Vec::new()
@@ -54,6 +59,5 @@ pub(crate) fn own_keys(dir: &Path, current: &Key) -> Vec<OwnKey> {
         let (key, secret) = line.split_once(' ')?;
         Some((key.parse().ok()?, hex::decode(secret).ok()?.try_into().ok()?))
     };
-    let keys = [(NodeKey(current.public()), local_secret(current))].into_iter().chain(lines.iter().filter_map(parse));
-    keys.map(|(key, secret)| OwnKey { key, settings: SettingsKey::derive(&secret) }).collect()
+    [(NodeKey(current.public()), local_secret(current))].into_iter().chain(lines.iter().filter_map(parse)).collect()
 }

@@ -58,6 +58,8 @@ pub(super) struct Raw {
     pub blocklists: RawBlocklists,
     #[serde(default)]
     pub attention: RawAttention,
+    #[serde(default)]
+    pub backup: RawBackup,
 }
 
 /// Identity of the node. The name, member and site must match the certificate. Changes require a restart.
@@ -370,4 +372,19 @@ pub(super) struct RawSealing {
     #[serde(default)]
     #[cfg_attr(test, schemars(with = "Vec<String>"))]
     pub hold: Vec<Spanned<String>>,
+    /// Whether the node is meant to run without sealing keys. Otherwise it is unhealthy while it has none.
+    #[serde(default)]
+    pub relay_only: bool,
+}
+
+/// [Backups](../operations/backup.md).
+#[derive(Debug, Default, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields)]
+pub(super) struct RawBackup {
+    /// Public age keys to which backups are encrypted, in addition to the node's key. Either all or none of them must be
+    /// post-quantum keys (`age1pq1...`).
+    #[serde(default)]
+    #[cfg_attr(test, schemars(with = "Vec<String>"))]
+    pub recipients: Vec<Spanned<String>>,
 }

@@ -63,7 +63,7 @@ impl NodeCore {
         now: Now,
     ) -> Result<(NodeCore, StoreId), StartError> {
         let store = open_waiting_for_lock(config)?;
-        let fence = Fence::load(&fence_path(config)).map_err(StartError::Fence)?;
+        let fence = Fence::load(&fence_path(&config.dir)).map_err(StartError::Fence)?;
         let current_charter = newest_charter(&store.reader(), &config.charter)?;
         NotAdmitted::check(&current_charter, &config.certificate).map_err(StartError::NotAdmitted)?;
         let config = CoreConfig {
@@ -215,8 +215,8 @@ pub(crate) fn open_at(config: &NodeConfig, path: &Path) -> Result<Store, OpenErr
 
 /// Returns the path of the fence file. It is outside the store directory, so that restoring the store does not also
 /// roll back the fence.
-pub(crate) fn fence_path(config: &NodeConfig) -> PathBuf {
-    config.dir.join("fence")
+pub(crate) fn fence_path(dir: &Path) -> PathBuf {
+    dir.join("fence")
 }
 
 /// Selects the incarnation for this start.

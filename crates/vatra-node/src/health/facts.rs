@@ -74,6 +74,8 @@ pub(crate) struct Facts {
     /// State of the sealing keys. Collected only from a running node, because a stopped node's keys may be supplied by
     /// its service manager.
     pub sealing: SealingFacts,
+    /// The findings of [`review`](super::review).
+    pub configuration: Vec<vatra_api_types::Finding>,
     /// The usage of fixed limits. Empty for a stopped node.
     pub limits: Vec<super::LimitUsage>,
     /// The storage quota and its usage.

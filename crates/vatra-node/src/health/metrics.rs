@@ -96,7 +96,7 @@ impl Metrics {
     pub fn register(registry: &mut Registry) -> Metrics {
         let projector = ProjectorMetrics::default();
         projector.register(registry);
-        registry.register_collector(Box::new(process::ProcessCollector));
+        registry.register_collector(Box::new(process::ProcessCollector::new()));
         let commit_seconds = Histogram::new(exponential_buckets(0.000_1, 2.0, 16));
         registry.register("vatra_commit_seconds", "Latency of durable commits", commit_seconds.clone());
         let metrics = Metrics {

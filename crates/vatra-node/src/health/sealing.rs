@@ -5,21 +5,22 @@ use vatra_model::MemberCode;
 use vatra_model::charter::Charter;
 
 use super::{FindingExt, Findings, finding};
-use crate::core::SealingConfig;
+use crate::config::NodeConfig;
 
 /// Sealing state of a running node.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SealingFacts {
-    /// The member's current sealing key, if the node has other sealing keys but not this one.
+    /// The member's current sealing key, if the node should have it and does not.
     missing_key: Option<[u8; 32]>,
-    /// Whether the node has no sealing keys at all.
+    /// Whether the node is configured as relay-only and has no sealing keys.
     is_relay: bool,
     hold: Vec<MemberCode>,
 }
 
 impl SealingFacts {
-    pub(crate) fn of(sealing: &SealingConfig, member: MemberCode, charter: &Charter) -> SealingFacts {
-        let is_relay = sealing.keys.is_empty();
+    pub(crate) fn of(config: &NodeConfig, charter: &Charter) -> SealingFacts {
+        let (sealing, member) = (&config.sealing, config.member);
+        let is_relay = config.is_relay_only && sealing.keys.is_empty();
         let missing_key = charter.sealing_key(member).filter(|key| !is_relay && !sealing.keys.contains(key));
         SealingFacts { missing_key, is_relay, hold: sealing.hold.clone() }
     }
@@ -36,7 +37,8 @@ pub(super) fn check(facts: &SealingFacts, findings: &mut Findings) {
             IssueSeverity::Critical,
             "sealing-key",
             message,
-            "copy the key file to this host and install it with `vatra node key add`",
+            "copy the key file to this host and install it with `vatra node key add`; if the node is meant only to \
+             relay, delete its sealing keys and set sealing.relay_only = true",
         ));
     }
     if facts.is_relay {

@@ -97,6 +97,7 @@ fn collect_facts(config: NodeConfig, stored: Option<StoppedStore>, exists: bool)
         at: wall(),
         identity: (own.key, config.name.clone(), config.member),
         running_since: None,
+        configuration: super::review(&config, wall()),
         incarnations: stored.incarnations,
         foreign_incarnations: Vec::new(),
         next_incarnation: stored.next_incarnation,

@@ -108,6 +108,7 @@ fn healthy() -> Facts {
         limits: Vec::new(),
         quota: Default::default(),
         sealing: SealingFacts::default(),
+        configuration: Vec::new(),
         subscriptions: Vec::new(),
         sources: Vec::new(),
     }

@@ -3,69 +3,62 @@
 //! A copy is synced and verified before it replaces a store, and the replaced store is kept. A restored or cloned store
 //! contains a request to open a new incarnation, so that no sequence number is used twice.
 
+mod archive;
 mod files;
 mod repair;
+mod restore;
 
-use std::fs;
+use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
 use anyhow::{Context, anyhow, bail, ensure};
-use serde::{Deserialize, Serialize};
+use vatra_model::WallMs;
 use vatra_model::certificate::SignedCertificate;
 use vatra_model::charter::Charter;
-use vatra_model::{MemberCode, NodeKey, WallMs};
 use vatra_projection::incarnations::IncarnationRequest;
 use vatra_projection::rows::current_incarnation;
 use vatra_store::{Commit, MetaKey, OpenError, Reader, StoreLock, create_private_dir};
 
+pub use self::archive::Manifest;
+use self::archive::is_inside;
 use self::files::Location::{Configured, Named};
-use self::files::{
-    FileChecksum, copy_store, display_path, exchange, finalize_store, remove_dir, sibling_path, sync, sync_parent,
-};
+use self::files::{copy_store, display_path, exchange, list_files, remove_dir, sibling_path, sync_parent};
 pub use self::repair::{RepairOutcome, StoreOwner, rebuild, repair};
 pub(crate) use self::repair::{check_space, earlier_repair};
+pub use self::restore::{BackupSource, restore_archive, verify_backup};
 use crate::config::directory::ensure_absent;
-use crate::config::{CONFIG_FILE, ConfigFile, NodeConfig, read_file};
+use crate::config::{ADMIN_TOKEN_FILE, CHARTER_FILE, CONFIG_FILE, ConfigFile, KEY_FILE, NodeConfig, TOKENS_FILE, retired_keys};
 use crate::core::boot::{self, restore_logs};
 use crate::privileges::as_owner;
 
-/// File name of a backup's manifest.
-pub(super) const MANIFEST_FILE: &str = "backup.json";
 /// Name of the store directory inside a backup.
 const BACKUP_STORE: &str = "store";
+/// Name of the inbox directory inside a backup.
+const BACKUP_INBOX: &str = "store.inbox";
+/// The files and directories that a backup restores only on a disk where the node has not run. They hold tokens, sinks,
+/// sources and the progress of outputs.
+const STATE_FILES: [&str; 5] = [TOKENS_FILE, "site-state", "accepted-sinks", "audit-cursors", "served"];
 /// Suffix of the snapshot directory, which is named after the store.
 const SNAPSHOT: &str = "snapshot";
-/// Maximum size of a manifest in bytes.
-const MANIFEST_BYTES_MAX: usize = 1024 * 1024;
-/// Format version of the manifest.
-const MANIFEST_VERSION: u32 = 1;
-
-/// Manifest of a backup: the node that it belongs to and the checksums of its files.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Manifest {
-    version: u32,
-    /// Key of the node that owns the store, in hexadecimal.
-    pub node: String,
-    pub name: String,
-    pub member: MemberCode,
-    /// Hash of the federation's founding epoch, in hexadecimal.
-    federation: String,
-    /// Creation time in milliseconds since the Unix epoch.
-    made_at_ms: u64,
-    /// Checksums of the store's files, with paths relative to the store.
-    files: Vec<FileChecksum>,
-}
 
 /// Result of restoring a backup.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Restoration {
+    /// Location of the store.
+    pub store: PathBuf,
     /// New location of the previous store, if there was one.
     pub kept: Option<PathBuf>,
     /// Number of entries in the restored store.
     pub entries: u64,
+    /// The manifest, if the source was an archive.
+    pub manifest: Option<Manifest>,
+    /// The parts other than the store that were missing and have been installed.
+    pub installed: Vec<String>,
+    /// The names of the tokens that the backup has and the node does not, usually because they were revoked since.
+    pub omitted_tokens: Vec<String>,
 }
 
 /// Writes a consistent snapshot of a running node's store next to it, for [`back_up_snapshot`]. Replaces any earlier
@@ -103,71 +96,90 @@ pub(crate) fn remove_snapshots(config: &NodeConfig) {
 /// Fails in the same cases as [`back_up`].
 pub fn back_up_snapshot(config: &NodeConfig, to: &Path, now: WallMs) -> anyhow::Result<Manifest> {
     let snapshot = sibling_path(&config.store.path, SNAPSHOT);
-    let _lock = lock(&snapshot)?;
     let manifest = back_up_from(config, &snapshot, to, now);
-    remove_dir(&snapshot).and(manifest)
+    remove_snapshots(config);
+    manifest
 }
 
-/// Copies a stopped node's store to the new directory `to` and writes a manifest.
+/// Writes a stopped node's store, configuration, keys, state and audit log to the new archive `to`.
 ///
 /// # Errors
 ///
-/// Fails if the node is running or has no store, if the copy cannot be opened or belongs to another node, or on an I/O
-/// error. A failed backup leaves no manifest.
+/// Fails if the node is running or has no store, if the store cannot be opened or belongs to another node, or on an I/O
+/// error. A failed backup leaves no file.
 pub fn back_up(config: &NodeConfig, to: &Path, now: WallMs) -> anyhow::Result<Manifest> {
-    let _lock = lock(&config.store.path)?;
     back_up_from(config, &config.store.path, to, now)
 }
 
-fn back_up_from(config: &NodeConfig, store: &Path, to: &Path, now: WallMs) -> anyhow::Result<Manifest> {
-    // Create the directory exclusively, so that another user cannot supply an existing one.
-    as_owner(to, || {
-        to.parent().map_or(Ok(()), create_private_dir).with_context(|| display_path(to))?;
-        match fs::DirBuilder::new().mode(0o700).create(to) {
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
-                bail!("{} already exists; nothing was written", to.display())
-            }
-            created => created.with_context(|| display_path(to)),
-        }
-    })?;
-    let copy = to.join(BACKUP_STORE);
-    let copied = copy_store(Configured(store), Named(&copy)).and_then(|_| as_owner(to, || verify_copy(config, &copy)));
-    // Delete a failed copy, so that it is not mistaken for a usable backup.
-    let files = copied.inspect_err(|_| drop(as_owner(to, || fs::remove_dir_all(to))))?;
-    let manifest = Manifest {
-        version: MANIFEST_VERSION,
-        node: hex::encode(config.certificate.certificate().key.0),
-        name: config.name.clone(),
-        member: config.member,
-        federation: hex::encode(config.charter.founding_hash()),
-        made_at_ms: now.0,
-        files,
-    };
-    // Write the manifest last: its presence marks the backup as complete.
-    let path = to.join(MANIFEST_FILE);
-    as_owner(to, || {
-        fs::write(&path, serde_json::to_vec_pretty(&manifest)?).with_context(|| display_path(&path))?;
-        sync(&path).and_then(|()| sync(to))
-    })?;
-    Ok(manifest)
+/// Returns the configured TLS files that a backup omits, because they are outside the node directory.
+///
+/// # Errors
+///
+/// Fails if `node.toml` cannot be read.
+pub fn external_files(config: &NodeConfig) -> anyhow::Result<Vec<PathBuf>> {
+    Ok(ConfigFile::read(&config.dir)?.tls_files().filter(|path| !is_inside(path)).map(Path::to_owned).collect())
 }
 
-/// Verifies that a copied store can be opened as it would be on restore, closes it, and returns its checksums.
-fn verify_copy(config: &NodeConfig, copy: &Path) -> anyhow::Result<Vec<FileChecksum>> {
-    let opened = boot::open_at(config, copy).map_err(anyhow::Error::new).and_then(|store| {
+fn back_up_from(config: &NodeConfig, store: &Path, to: &Path, now: WallMs) -> anyhow::Result<Manifest> {
+    // Opening a missing store would create it. This lock is released at once, because opening acquires it again.
+    lock(store)?;
+    check_restorable(config, store)?;
+    let _lock = lock(store)?;
+    let files = files_of(config, store)?;
+    let partial = sibling_path(to, "part");
+    let file = as_owner(to, || {
+        ensure_absent(&[to.to_owned()])?;
+        to.parent().map_or(Ok(()), create_private_dir).with_context(|| display_path(to))?;
+        let _may_be_absent = fs::remove_file(&partial);
+        File::options().write(true).create_new(true).mode(0o600).open(&partial).with_context(|| display_path(&partial))
+    })?;
+    // Rename last, so that an incomplete file is never mistaken for a backup.
+    let written = archive::write(config, files, now, &file).and_then(|manifest| {
+        file.sync_all().with_context(|| display_path(&partial))?;
+        as_owner(to, || fs::rename(&partial, to).with_context(|| display_path(to)).and_then(|()| sync_parent(to)))?;
+        Ok(manifest)
+    });
+    written.inspect_err(|_| drop(as_owner(to, || fs::remove_file(&partial))))
+}
+
+/// Lists the files of a backup, each with its path in the archive and its path on disk.
+fn files_of(config: &NodeConfig, store: &Path) -> anyhow::Result<Vec<(PathBuf, PathBuf)>> {
+    let file = ConfigFile::read(&config.dir)?;
+    let renamed = [
+        (KEY_FILE, config.dir.join(file.identity()?.key_file)),
+        (CHARTER_FILE, config.charter_file.clone()),
+        (BACKUP_STORE, store.to_owned()),
+        (BACKUP_INBOX, config.store.inbox_path()),
+    ];
+    let names = [CONFIG_FILE, ADMIN_TOKEN_FILE, retired_keys::FILE, "sealing", "audit"].into_iter().chain(STATE_FILES);
+    let names = names.map(Path::new).chain(file.tls_files().filter(|path| is_inside(path)));
+    let mut roots = std::collections::BTreeMap::from_iter(names.map(|name| (name, config.dir.join(name))));
+    roots.extend(renamed.map(|(name, path)| (Path::new(name), path)));
+    let mut files = Vec::new();
+    for (name, path) in roots {
+        match list_files(&path, name, &mut files) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            listed => listed.with_context(|| display_path(&path))?,
+        }
+    }
+    Ok(files)
+}
+
+/// Verifies that a store can be opened as it would be on restore.
+fn check_restorable(config: &NodeConfig, store: &Path) -> anyhow::Result<()> {
+    let opened = boot::open_at(config, store).map_err(anyhow::Error::new).and_then(|store| {
         let reader = store.reader();
         check_store_owner(config, &reader)?;
         restore_logs(&reader)?;
         Ok(())
     });
-    opened.map_err(|error| without_copy_path(&error, copy)).with_context(|| {
+    opened.map_err(|error| without_copy_path(&error, store)).with_context(|| {
         format!(
-            "a copy of the store at {} cannot be restored, so no backup was kept; run `vatra fsck`, and copy \
+            "a copy of the store at {} cannot be restored, so no backup was made; run `vatra fsck`, and copy \
                  the directory manually if it may contain alerts that other nodes do not have",
             config.store.path.display()
         )
-    })?;
-    finalize_store(copy)
+    })
 }
 
 /// Removes the path of the temporary copy from an error, because that path would only confuse the operator.
@@ -178,13 +190,14 @@ fn without_copy_path(error: &anyhow::Error, copy: &Path) -> anyhow::Error {
     }
 }
 
-/// Replaces a stopped node's store with a backup. The previous store is kept next to it.
+/// Replaces a stopped node's store with a copy of its directory or store, such as a file system snapshot. The previous
+/// store is kept next to it.
 ///
 /// # Errors
 ///
 /// Fails if the node is running, if the backup is corrupt or belongs to another node or federation, or on an I/O error.
 /// The node's store is then unchanged.
-pub fn restore(config: &NodeConfig, from: &Path, now: WallMs) -> anyhow::Result<Restoration> {
+pub fn restore_copy(config: &NodeConfig, from: &Path, now: WallMs) -> anyhow::Result<Restoration> {
     let store_path = &config.store.path;
     let lock = StoreLock::acquire(store_path).context("stop the node first")?;
     let source = as_owner(from, || find_store(from))?;
@@ -192,13 +205,11 @@ pub fn restore(config: &NodeConfig, from: &Path, now: WallMs) -> anyhow::Result<
     let theirs = as_owner(&source, || identity(&source).with_context(|| display_path(&source)))?;
     ensure!(identity(store_path).ok() != Some(theirs), "{} is the node's own store", source.display());
     let _source_lock = as_owner(&source, || self::lock(&source))?;
-    as_owner(from, || check_declared_owner(config, from))?;
+    let own = Vec::from_iter(retired_keys::local_secrets(&config.dir, &config.key).into_iter().map(|(key, _)| key));
+    as_owner(from, || check_declared_owner(from, &own))?;
     let staged = sibling_path(store_path, "restoring");
     remove_dir(&staged)?;
-    let prepared = copy_store(Named(&source), Configured(&staged)).and_then(|files| {
-        as_owner(from, || check_manifest(config, from, &files))?;
-        prepare(config, &staged, IncarnationRequest::Restored, check_store_owner)
-    });
+    let prepared = copy_store(Named(&source), Configured(&staged)).and_then(|()| prepare(config, &staged, IncarnationRequest::Restored, check_store_owner));
     let entries = match prepared {
         Ok(entries) => entries,
         Err(error) => {
@@ -211,7 +222,7 @@ pub fn restore(config: &NodeConfig, from: &Path, now: WallMs) -> anyhow::Result<
     };
     let kept = exchange(store_path, &staged, &sibling_path(store_path, &format!("before-restore-{}", now.0)))?;
     drop(lock);
-    Ok(Restoration { kept, entries })
+    Ok(Restoration { store: store_path.clone(), kept, entries, ..Restoration::default() })
 }
 
 /// Copies a stopped node's store to `store`, for a new node of the same member.
@@ -226,7 +237,7 @@ pub fn clone_store(source: &NodeConfig, store: &Path) -> anyhow::Result<(Charter
     let staged = sibling_path(store, "cloning");
     as_owner(&staged, || ensure_absent(&[store.to_owned()]).and_then(|()| remove_dir(&staged)))?;
     let mut charter = source.charter.clone();
-    let prepared = copy_store(Configured(&source.store.path), Named(&staged)).and_then(|_| {
+    let prepared = copy_store(Configured(&source.store.path), Named(&staged)).and_then(|()| {
         as_owner(&staged, || {
             prepare(source, &staged, IncarnationRequest::Cloned, |_, reader| {
                 charter = boot::newest_charter(reader, &source.charter)?;
@@ -270,12 +281,12 @@ fn check_store_owner(config: &NodeConfig, reader: &Reader) -> anyhow::Result<()>
         ensure!(charter.founding_hash() == config.charter.founding_hash(), "the backup belongs to another federation");
     }
     let Some(incarnation) = current_incarnation(reader)? else { return Ok(()) };
-    let me = config.certificate.certificate().key;
+    let own = retired_keys::local_secrets(&config.dir, &config.key);
     for log in restore_logs(reader)?.logs {
         let descriptor = &log.row.descriptor;
         let Ok(signed) = SignedCertificate::decode(&descriptor.certificate) else { continue };
         let writer = signed.certificate();
-        if descriptor.incarnation == incarnation.number && writer.key != me {
+        if descriptor.incarnation == incarnation.number && own.iter().all(|(key, _)| *key != writer.key) {
             bail!(
                 "the backup belongs to another node ({} of {}); to create a node from another node's store, use \
                      `vatra node clone`",
@@ -287,69 +298,22 @@ fn check_store_owner(config: &NodeConfig, reader: &Reader) -> anyhow::Result<()>
     Ok(())
 }
 
-/// Fails if the backup's manifest or `node.toml` names another node's key.
-fn check_declared_owner(config: &NodeConfig, from: &Path) -> anyhow::Result<()> {
-    let me = config.certificate.certificate().key;
-    let owner = match read_manifest(from)? {
-        Some(manifest) => Some((manifest.node, manifest.name)),
-        None if from.join(CONFIG_FILE).try_exists().with_context(|| display_path(from))? => {
-            let identity = ConfigFile::read(from)?.identity()?;
-            Some((key_text(&identity.certificate.certificate().key), identity.name))
-        }
-        None => None,
-    };
-    match owner {
-        Some((key, name)) if key != key_text(&me) => bail!(
-            "{} belongs to node {name}, which has a different key; to create a node from another node's store, \
-                 use `vatra node clone`",
-            from.display()
-        ),
-        _ => Ok(()),
-    }
-}
-
-fn key_text(key: &NodeKey) -> String {
-    hex::encode(key.0)
-}
-
-fn check_manifest(config: &NodeConfig, from: &Path, files: &[FileChecksum]) -> anyhow::Result<()> {
-    let Some(mut manifest) = read_manifest(from)? else { return Ok(()) };
-    let federation = hex::encode(config.charter.founding_hash());
-    ensure!(manifest.federation == federation, "{} belongs to another federation", from.display());
-    manifest.files.sort();
-    for (expected, actual) in manifest.files.iter().zip(files) {
+/// Fails if the copy has a `node.toml` that names another node's key.
+fn check_declared_owner(from: &Path, own: &[vatra_model::NodeKey]) -> anyhow::Result<()> {
+    if from.join(CONFIG_FILE).try_exists().with_context(|| display_path(from))? {
+        let identity = ConfigFile::read(from)?.identity()?;
         ensure!(
-            expected == actual,
-            "backup file {} does not match the manifest: the backup is corrupt; use another backup",
-            expected.path.display()
+            own.contains(&identity.certificate.certificate().key),
+            "{} belongs to node {}, which has a different key; to create a node from another node's store, use `vatra \
+             node clone`",
+            from.display(),
+            identity.name
         );
     }
-    let (expected, actual) = (manifest.files.len(), files.len());
-    ensure!(
-        expected == actual,
-        "the backup has {actual} files, but its manifest lists {expected}: the backup is corrupt; use another backup"
-    );
     Ok(())
 }
 
-fn read_manifest(from: &Path) -> anyhow::Result<Option<Manifest>> {
-    let path = from.join(MANIFEST_FILE);
-    let bytes = match read_file(&path, MANIFEST_BYTES_MAX) {
-        Ok(bytes) => bytes,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(error).with_context(|| display_path(&path)),
-    };
-    let manifest: Manifest = serde_json::from_slice(&bytes).with_context(|| display_path(&path))?;
-    ensure!(
-        manifest.version == MANIFEST_VERSION,
-        "{}: unsupported backup version {}; this binary supports version {MANIFEST_VERSION}",
-        path.display(),
-        manifest.version
-    );
-    Ok(Some(manifest))
-}
-
-/// Locates the store in `from`, which may be a backup, a copy of a node directory, or a store directory.
+/// Locates the store in `from`, which may be a copy of a node directory or of a store directory.
 fn find_store(from: &Path) -> anyhow::Result<PathBuf> {
     for store in [from.to_owned(), from.join(BACKUP_STORE)] {
         if store.join("FORMAT").try_exists().with_context(|| display_path(&store))? {

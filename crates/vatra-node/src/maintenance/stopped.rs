@@ -48,7 +48,7 @@ pub struct StoppedStore {
 pub fn inspect(config: &NodeConfig) -> anyhow::Result<StoppedStore> {
     let store = boot::open(config)?;
     let reader = store.reader();
-    let fence = Fence::load(&fence_path(config))?;
+    let fence = Fence::load(&fence_path(&config.dir))?;
     let stored = restore_logs(&reader)?;
     let current = newest_charter(&reader, &config.charter)?;
     let logs = stored.logs.iter().filter_map(|log| {
@@ -81,7 +81,7 @@ pub fn inspect(config: &NodeConfig) -> anyhow::Result<StoppedStore> {
 pub fn has_lost_store(config: &NodeConfig) -> anyhow::Result<bool> {
     // An in-memory store is expected to be lost on every stop.
     let is_persistent = config.store.engine != EngineKind::Memory;
-    Ok(is_persistent && *Fence::load(&fence_path(config))?.state() != FenceState::Absent)
+    Ok(is_persistent && *Fence::load(&fence_path(&config.dir))?.state() != FenceState::Absent)
 }
 
 /// Returns the reason why the latest charter of a stopped node does not admit it, if any.

@@ -74,7 +74,7 @@ pub(super) fn api_config(config: &NodeConfig, helper: Option<&Token>) -> ApiConf
         },
         access_file: Some(config.dir.join(ACCESS_FILE)),
         origins: config.api.origins.clone(),
-        inbox: config.store.path.with_extension("inbox"),
+        inbox: config.store.inbox_path(),
         allowlist: config.allowlist.clone(),
         bundle_bytes_max: config.limits.bundle_bytes(),
         ..ApiConfig::default()

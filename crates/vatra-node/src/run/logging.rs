@@ -1,5 +1,8 @@
 //! Structured logging to standard error.
 
+use std::io::{self, Write};
+
+use tracing::{Level, Metadata};
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::prelude::*;
 use tracing_subscriber::{Registry, fmt, reload};
@@ -32,6 +35,53 @@ impl LogControl {
     }
 }
 
+/// Standard error. If it is connected to the systemd journal, each line starts with its priority (sd-daemon(3)).
+struct Stderr {
+    is_journal: bool,
+}
+
+/// The writer for one log line.
+struct Line {
+    prefix: &'static str,
+}
+
+impl fmt::MakeWriter<'_> for Stderr {
+    type Writer = Line;
+
+    fn make_writer(&self) -> Line {
+        Line { prefix: "" }
+    }
+
+    fn make_writer_for(&self, metadata: &Metadata<'_>) -> Line {
+        let prefix = match *metadata.level() {
+            _ if !self.is_journal => "",
+            Level::ERROR => "<3>",
+            Level::WARN => "<4>",
+            Level::INFO => "<6>",
+            _ => "<7>",
+        };
+        Line { prefix }
+    }
+}
+
+impl Write for Line {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        io::stderr().write_all(&[std::mem::take(&mut self.prefix).as_bytes(), bytes].concat())?;
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Returns whether standard error is the stream that `JOURNAL_STREAM` names (systemd.exec(5)). A process can inherit
+/// the variable while its output is redirected.
+fn is_journal() -> bool {
+    let stream = rustix::fs::fstat(io::stderr()).map(|stat| format!("{}:{}", stat.st_dev, stat.st_ino));
+    stream.is_ok_and(|stream| std::env::var("JOURNAL_STREAM") == Ok(stream))
+}
+
 /// Installs the global log subscriber. `VATRA_LOG` overrides the configured level.
 pub(crate) fn start(format: LogFormat, level: LogLevel) -> anyhow::Result<LogControl> {
     let env_filter = match std::env::var(LOG_ENV_VAR) {
@@ -46,7 +96,7 @@ pub(crate) fn start(format: LogFormat, level: LogLevel) -> anyhow::Result<LogCon
     let has_env_filter = env_filter.is_some();
     let (filter, control) = reload::Layer::new(env_filter.unwrap_or_else(|| filter(level)));
     let lines = fmt::layer()
-        .with_writer(std::io::stderr)
+        .with_writer(Stderr { is_journal: is_journal() })
         // Reporting a failed write would panic if standard error is a file on a full disk.
         .log_internal_errors(false)
         .with_target(false)

@@ -75,6 +75,7 @@ impl NodeService {
             facts.unapplied = NodeConfig::load(&config.dir)
                 .map(|mut file| {
                     file.api.apply_revocations(config.api.revoked.clone());
+                    facts.configuration = health::review(&file, wall());
                     config.changes_to(&file)
                 })
                 .map_err(|error| format!("{error:#}"));
@@ -173,7 +174,8 @@ impl NodeService {
             search_problem: shared.search.problem(),
             subscriptions: self.subscriptions(),
             sources: self.sources(),
-            sealing: SealingFacts::of(&config.sealing, replica.member, trust.charter()),
+            sealing: SealingFacts::of(&config, trust.charter()),
+            configuration: health::review(&config, wall()),
         }
     }
 

@@ -95,6 +95,8 @@ pub(super) fn record_command(mut matches: &ArgMatches, code: ExitCode) {
         ["fsck"] => matches.get_flag("repair"),
         _ => false,
     };
+    // A verification exports nothing.
+    let is_audited = is_audited && !(words == ["node", "backup"] && matches.contains_id("from"));
     if !is_audited || code == Exit::Usage.into() {
         return;
     }

@@ -1,7 +1,9 @@
 //! `vatra node backup`, `restore` and `clone`.
 
+use std::fs;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::num::NonZeroUsize;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Context;
@@ -11,12 +13,13 @@ use vatra_api_types::routes::WriteSnapshot;
 use vatra_client::blocking::wait;
 use vatra_model::certificate::SignedCertificate;
 use vatra_node::config::directory::{NodePlan, PeerAddition, add_peers};
-use vatra_node::config::{NodeConfig, sealing};
-use vatra_node::maintenance;
+use vatra_node::config::{NodeConfig, TOKENS_FILE, sealing};
+use vatra_node::maintenance::{self, BackupSource, Manifest};
 use vatra_node::privileges::as_owner;
 use vatra_store::{OpenError, StoreLock};
 
 use super::exit::Exit;
+use super::fsck::with_progress;
 use super::input;
 use super::node::parse_socket_address;
 use super::print::{self, Printer};
@@ -24,23 +27,42 @@ use super::target::Target;
 use crate::founding::MemberKeys;
 
 #[derive(Debug, Args)]
+#[command(after_help = "The backup is one file with the store, configuration, keys, tokens, sinks, sources, inbox and audit log. It is \
+    encrypted with age to the node's key and to backup.recipients in node.toml.")]
 pub(crate) struct BackupArgs {
     /// Node directory. The node may be running.
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
-    /// Backup directory to create. Backups do not include keys.
-    #[arg(long, value_name = "DIR")]
-    to: PathBuf,
+    /// Backup file to create or, with --keep, the directory in which to create it.
+    #[arg(long, value_name = "PATH", required_unless_present = "from")]
+    to: Option<PathBuf>,
+    /// Name the file after the node and the time, and afterwards delete all but this node's newest COUNT backups.
+    #[arg(long, value_name = "COUNT", requires = "to")]
+    keep: Option<NonZeroUsize>,
+    /// Check that the backup restores, in a temporary directory inside --dir. The node is not changed.
+    #[arg(long)]
+    verify: bool,
+    /// Verify this existing backup instead of creating one.
+    #[arg(long, value_name = "FILE", conflicts_with = "to", requires = "verify")]
+    from: Option<PathBuf>,
+    /// File with an age identity that decrypts the backup, if --dir does not have the node's key.
+    #[arg(long, value_name = "FILE", requires = "from")]
+    identity: Option<PathBuf>,
 }
 
 #[derive(Debug, Args)]
+#[command(after_help = "The store is replaced. Other files are installed only if they are missing, so later changes to tokens, \
+    sinks and the audit log are kept.")]
 pub(crate) struct RestoreArgs {
-    /// Node directory. The node must be stopped.
+    /// Node directory, which is created if necessary. The node must be stopped.
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
     /// Source: a backup made by `vatra node backup`, or a copy of the node directory or of its store.
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "PATH")]
     from: PathBuf,
+    /// File with an age identity that decrypts the backup, if --dir does not have the node's key.
+    #[arg(long, value_name = "FILE")]
+    identity: Option<PathBuf>,
 }
 
 #[derive(Debug, Args)]
@@ -70,32 +92,110 @@ pub(crate) struct CloneArgs {
 }
 
 pub(crate) fn backup(args: &BackupArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
-    let config = NodeConfig::load(&args.dir)?;
-    let is_running = matches!(StoreLock::acquire(&config.store.path), Err(OpenError::Locked { .. }));
-    let manifest = if is_running {
-        // The node sends nothing until the snapshot is complete, so use a long timeout.
-        wait(target.connect_with_timeout(Duration::from_secs(3_600))?.download(WriteSnapshot {}))?;
-        maintenance::back_up_snapshot(&config, &args.to, input::now())?
-    } else {
-        maintenance::back_up(&config, &args.to, input::now())?
+    let (file, created) = match (&args.from, &args.to) {
+        (Some(from), _) => (from.clone(), None),
+        (None, to) => {
+            let (file, manifest) = create(args, to.as_ref().context("--to is required")?, target)?;
+            (file, Some(manifest))
+        }
     };
+    let source = BackupSource { file: &file, identity: args.identity.as_deref() };
+    let verify = || with_progress("rows", |progress| maintenance::verify_backup(&args.dir, source, progress));
+    let (verified, entries) = args.verify.then(verify).transpose()?.unzip();
+    let Manifest { node, name, member, federation, made_at, .. } = created.or(verified).context("--from requires --verify")?;
+    // Delete old backups only now that the new one is known to be good.
+    let deleted = args.to.as_ref().zip(args.keep).map(|(dir, keep)| as_owner(dir, || prune(dir, &name, &file, keep)));
+    let deleted = deleted.transpose()?.unwrap_or(0);
     if out.is_json() {
-        out.json(&manifest)?;
+        out.json(&json!({
+            "file": file, "node": node, "name": name, "member": member, "federation": federation, "made_at": made_at,
+            "verified_entries": entries, "deleted": deleted,
+        }))?;
         return Ok(Exit::Success);
     }
-    out.line(&format!("backed up the store of {} of {} to {}", manifest.name, manifest.member, args.to.display()))?;
-    print::hint("the backup contains no keys; also keep copies of node.key and node.toml in a safe place");
+    if args.from.is_none() {
+        out.line(&format!("backed up {name} of {member} to {}", file.display()))?;
+    }
+    if let Some(entries) = entries {
+        out.line(&format!("verified: the backup of {name} from {made_at} restores, with {entries} entries"))?;
+    }
+    if deleted > 0 {
+        out.line(&format!("deleted {deleted} older backups"))?;
+    }
     Ok(Exit::Success)
 }
 
+fn create(args: &BackupArgs, to: &Path, target: &Target) -> anyhow::Result<(PathBuf, Manifest)> {
+    let (config, now) = (NodeConfig::load(&args.dir)?, input::now());
+    let digits: String = now.to_string().chars().filter(char::is_ascii_digit).chain(['0'; 3]).take(TIME_DIGITS).collect();
+    let file = if args.keep.is_some() { to.join(format!("{}-{digits}.age", config.name)) } else { to.to_owned() };
+    let is_running = matches!(StoreLock::acquire(&config.store.path), Err(OpenError::Locked { .. }));
+    let manifest = if is_running {
+        // The node sends nothing until the snapshot is complete, so use a long timeout.
+        let api = target.connect_with_timeout(Duration::from_secs(3_600))?;
+        target.maintain(&api, |api| wait(api.download(WriteSnapshot {})))?;
+        maintenance::back_up_snapshot(&config, &file, now)?
+    } else {
+        maintenance::back_up(&config, &file, now)?
+    };
+    if config.backup_recipients.is_empty() {
+        print::warning("only this node's key decrypts the backup; to survive the loss of this machine, set backup.recipients");
+    }
+    if !config.is_relay_only && sealing::node_keys(&config.dir)?.is_empty() {
+        print::warning("the backup contains no sealing key, because the node directory has none");
+    }
+    for path in maintenance::external_files(&config)? {
+        print::warning(&format!("the backup omits {}, which is not a path inside the node directory", path.display()));
+    }
+    Ok((file, manifest))
+}
+
+/// Number of digits in the time of a file name, from the year to the milliseconds.
+const TIME_DIGITS: usize = 17;
+
+/// Deletes the oldest backups of the node `name` in `dir` until `keep` remain, and returns their number. Never deletes
+/// `newest`, even if the clock has been set back.
+fn prune(dir: &Path, name: &str, newest: &Path, keep: NonZeroUsize) -> anyhow::Result<usize> {
+    let is_backup = |path: &PathBuf| {
+        let time = path.file_name().and_then(|it| it.to_str()?.strip_prefix(name)?.strip_prefix('-')?.strip_suffix(".age"));
+        time.is_some_and(|time| time.len() == TIME_DIGITS && time.bytes().all(|byte| byte.is_ascii_digit()))
+    };
+    let mut older = Vec::from_iter(fs::read_dir(dir)?.flatten().map(|item| item.path()).filter(is_backup));
+    older.retain(|path| path != newest);
+    older.sort();
+    older.truncate(older.len().saturating_sub(keep.get() - 1));
+    older.iter().try_for_each(|path| fs::remove_file(path).with_context(|| path.display().to_string()))?;
+    Ok(older.len())
+}
+
 pub(crate) fn restore(args: &RestoreArgs, out: &mut Printer) -> anyhow::Result<Exit> {
-    let config = NodeConfig::load(&args.dir)?;
-    let restored = maintenance::restore(&config, &args.from, input::now())?;
+    let (from, now) = (&args.from, input::now());
+    let restored = if as_owner(from, || fs::metadata(from)).with_context(|| from.display().to_string())?.is_dir() {
+        maintenance::restore_copy(&NodeConfig::load(&args.dir)?, from, now)?
+    } else {
+        maintenance::restore_archive(&args.dir, BackupSource { file: from, identity: args.identity.as_deref() }, now)?
+    };
+    if !restored.omitted_tokens.is_empty() {
+        let names = print::sanitize(&restored.omitted_tokens.join(", "));
+        print::note(&format!("the node's own list of tokens was kept, so these tokens in the backup are not valid: {names}"));
+    }
+    if restored.installed.iter().any(|name| name == TOKENS_FILE) {
+        print::warning("tokens that were revoked after the backup may be valid again; review `vatra token list`");
+    }
     if out.is_json() {
-        out.json(&json!({"store": config.store.path, "entries": restored.entries, "kept": restored.kept}))?;
+        out.json(&json!({
+            "store": restored.store, "entries": restored.entries, "kept": restored.kept, "installed": restored.installed,
+            "omitted_tokens": restored.omitted_tokens, "made_at": restored.manifest.map(|manifest| manifest.made_at),
+        }))?;
         return Ok(Exit::Success);
     }
-    out.line(&format!("restored: the store of {} has {} entries", config.name, restored.entries))?;
+    if let Some(Manifest { node, name, member, made_at, .. }) = &restored.manifest {
+        out.line(&format!("backup: {} of {member}, key {}.., made at {made_at}", print::sanitize(name), node.short()))?;
+    }
+    out.line(&format!("restored: the store has {} entries", restored.entries))?;
+    if !restored.installed.is_empty() {
+        out.line(&format!("installed: {}", print::sanitize(&restored.installed.join(", "))))?;
+    }
     if let Some(kept) = &restored.kept {
         out.line(&format!("previous: the old store was moved to {}", kept.display()))?;
     }
@@ -126,6 +226,7 @@ pub(crate) fn clone(args: &CloneArgs, out: &mut Printer) -> anyhow::Result<Exit>
         charter: None,
         purpose: source.key.purpose(),
         engine: source.store.engine,
+        relay_only: source.is_relay_only,
     };
     anyhow::ensure!(args.node != source.name, "--node {}: the source node has this name; choose another", args.node);
     // A wildcard address does not conflict if the new node runs on another host.

@@ -41,6 +41,8 @@ pub(crate) enum JoinCommand {
 address. The member's keys are generated in --member unless they already exist. The root key certifies nodes and signs \
 charters, so keep that directory offline; the node does not need it. The request contains no secrets.
 
+At a terminal, the command asks for a passphrase for a new root key. In scripts, set VATRA_NEW_PASSPHRASE_FILE.
+
 To run several nodes on one host, give each a different port in --api and --address.")]
 pub(crate) struct RequestArgs {
     /// Member code: 2 to 8 characters from A-Z and 0-9, starting with a letter.
@@ -107,6 +109,7 @@ fn request(args: &RequestArgs, target: &Target, out: &mut Printer) -> anyhow::Re
             )));
         }
     };
+    keys.passphrase_warning().iter().for_each(|warning| print::warning(warning));
     let code = keys.public.code;
     anyhow::ensure!(code == args.code, "{} contains the keys of {code}, not of {}", keys_dir.display(), args.code);
     if let Some((dir, plan)) = &node {
@@ -167,6 +170,7 @@ fn plan_node(args: &RequestArgs, dir: &Path) -> anyhow::Result<NodePlan> {
         charter: None,
         purpose: Purpose::Real,
         engine: EngineKind::Redb,
+        relay_only: false,
     };
     plan.check(dir)?;
     Ok(plan)

@@ -9,8 +9,9 @@ use vatra_node::config::keys::Purpose;
 use vatra_transport::DialAddress;
 
 use super::exit::Exit;
-use super::print::Printer;
+use super::print::{self, Printer};
 use super::sealing_keys::{self, RekeyArgs};
+use super::signing::{self, SignArgs};
 use super::target::Target;
 use crate::founding::{MemberKeys, passphrase};
 
@@ -20,6 +21,8 @@ pub(crate) enum MemberCommand {
     New(NewArgs),
     /// Rotate the member's sealing key immediately (requires only its root key).
     Rekey(RekeyArgs),
+    /// Sign a request that a node has written with --request.
+    Sign(SignArgs),
     /// Set, change or remove the passphrase of the root key.
     ///
     /// In scripts, set VATRA_PASSPHRASE_FILE and VATRA_NEW_PASSPHRASE_FILE to files that contain the current and new
@@ -56,6 +59,7 @@ pub(crate) fn run(command: &MemberCommand, target: &Target, out: &mut Printer) -
     match command {
         MemberCommand::New(args) => new(args, out),
         MemberCommand::Rekey(args) => sealing_keys::rekey(args, target, out),
+        MemberCommand::Sign(args) => signing::sign(args, out),
         MemberCommand::Passphrase { member, remove } => {
             let keys = MemberKeys::load(member)?;
             keys.set_passphrase((!remove).then(passphrase::read_new).transpose()?.as_deref())?;
@@ -73,6 +77,7 @@ pub(crate) fn run(command: &MemberCommand, target: &Target, out: &mut Printer) -
 
 fn new(args: &NewArgs, out: &mut Printer) -> anyhow::Result<Exit> {
     let keys = MemberKeys::create(&args.out, args.code, &args.name, &args.addresses, Purpose::Real)?;
+    keys.passphrase_warning().iter().for_each(|warning| print::warning(warning));
     let public = &keys.public;
     let dir = args.out.display();
     if out.is_json() {

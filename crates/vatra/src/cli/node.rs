@@ -10,6 +10,7 @@ use std::process::ExitCode;
 use anyhow::{Context, anyhow};
 use clap::{Args, Subcommand, ValueEnum};
 use serde_json::json;
+use vatra_model::MemberCode;
 use vatra_model::certificate::SignedCertificate;
 use vatra_node::config::directory::{NodePlan, PeerAddition, add_peers, certificate_text};
 use vatra_node::config::keys::Purpose;
@@ -24,9 +25,11 @@ use super::peer::{self, PeerCommand};
 use super::print::{self, Printer};
 use super::reload;
 use super::sealing_keys::{self, KeyCommand};
+use super::signing::{self, AcceptArgs, RootKey, RootKeyArgs};
 use super::target::Target;
 use crate::founding::MemberKeys;
-use crate::founding::node_register::NodeRegister;
+use crate::founding::node_register::{DEFAULT_SITE, NodeRegister};
+use crate::founding::signing_request::{NewNode, NodeToCertify, SigningRequest};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum NodeCommand {
@@ -38,9 +41,9 @@ pub(crate) enum NodeCommand {
     Show(DirArgs),
     /// Validate a node's configuration, keys, certificate and charter without starting it.
     Check(DirArgs),
-    /// Back up the store of a running or stopped node to a new directory.
+    /// Write an encrypted backup of a running or stopped node, or verify one.
     Backup(BackupArgs),
-    /// Restore a stopped node's store from a backup (the old store is kept).
+    /// Restore a stopped or lost node from a backup (the old store is kept).
     Restore(RestoreArgs),
     /// Create a new node with its own key from a copy of a stopped node's store.
     Clone(CloneArgs),
@@ -48,6 +51,8 @@ pub(crate) enum NodeCommand {
     RotateKey(RotateArgs),
     /// Revoke the key of one of this member's nodes immediately (requires the member's root key).
     Revoke(RevokeArgs),
+    /// Apply a request that `vatra member sign` has signed on another machine.
+    Accept(AcceptArgs),
     /// Manage the sealing keys that a node uses to decrypt TLP:AMBER and TLP:RED alerts.
     #[command(subcommand)]
     Key(KeyCommand),
@@ -70,9 +75,11 @@ pub(crate) struct RunArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct InitArgs {
-    /// Key directory of the member (contains root.key).
-    #[arg(long, value_name = "DIR")]
-    member: PathBuf,
+    #[command(flatten)]
+    root: RootKeyArgs,
+    /// Code of the member, for --request.
+    #[arg(long, value_name = "CODE", conflicts_with = "member", required_unless_present = "member", requires = "charter")]
+    code: Option<MemberCode>,
     /// Site name, such as kyiv (default: the site of the nodes that were created with these keys).
     #[arg(long, value_name = "NAME")]
     site: Option<String>,
@@ -143,6 +150,7 @@ pub(crate) fn run(command: NodeCommand, target: &Target, out: &mut Printer) -> a
         NodeCommand::Clone(args) => backup::clone(&args, out)?,
         NodeCommand::RotateKey(args) => node_keys::rotate(&args, out)?,
         NodeCommand::Revoke(args) => node_keys::revoke(&args, target, out)?,
+        NodeCommand::Accept(args) => signing::accept(&args, target, out)?,
         NodeCommand::Key(command) => sealing_keys::run(&command, target, out)?,
         NodeCommand::Reload => reload::run(target, out)?,
         NodeCommand::Peer(command) => peer::run(command, target, out)?,
@@ -151,29 +159,40 @@ pub(crate) fn run(command: NodeCommand, target: &Target, out: &mut Printer) -> a
 }
 
 fn init(args: &InitArgs, out: &mut Printer) -> anyhow::Result<Exit> {
-    let member = MemberKeys::load(&args.member)?;
     let charter = args.charter.as_deref().map(input::read_charter).transpose()?;
-    let register = NodeRegister::read(&args.member)?;
-    let site = args.site.clone().map_or_else(|| register.default_site(), Ok)?;
-    let mut siblings = register.siblings(&site, &args.node, &args.mesh.into());
-    siblings.retain(|sibling| charter.as_ref().is_none_or(|charter| charter.admit(&sibling.certificate).is_ok()));
-    let plan = NodePlan {
-        site,
+    let mut plan = NodePlan {
+        site: args.site.clone().unwrap_or_else(|| DEFAULT_SITE.to_owned()),
         node: args.node.clone(),
         mesh: args.mesh,
         api: args.api.parse().context("invalid --api address")?,
         peers: PeerSource::Charter,
-        charter: charter.map(|charter| charter.encode()),
+        charter: charter.as_ref().map(|charter| charter.encode()),
         purpose: Purpose::Real,
         engine: EngineKind::Redb,
+        relay_only: args.relay_only,
     };
+    let keys_dir = match args.root.get() {
+        RootKey::Local(keys_dir) => keys_dir,
+        RootKey::Offline(file) => {
+            plan.check(&args.dir)?;
+            let (code, charter) = args.code.zip(charter).context("--request requires --code and --charter")?;
+            anyhow::ensure!(charter.current().member(code).is_some(), "--code {code}: no such member in the charter");
+            let new = Some(NewNode { mesh: plan.mesh, api: plan.api, relay_only: plan.relay_only });
+            let node = |key| NodeToCertify { node: args.node.clone(), site: args.site.clone(), key, new };
+            return signing::request_certificate(&args.dir, SigningRequest::new(code, charter), plan.purpose, node, file, out);
+        }
+    };
+    let (member, register) = (MemberKeys::load(keys_dir)?, NodeRegister::read(keys_dir)?);
+    plan.site = args.site.clone().map_or_else(|| register.default_site(), Ok)?;
+    let mut siblings = register.siblings(&plan.site, &args.node, &args.mesh.into());
+    siblings.retain(|sibling| charter.as_ref().is_none_or(|charter| charter.admit(&sibling.certificate).is_ok()));
     let certificate = plan.create(&args.dir, member.public.code, &member.root, input::now())?;
     if !args.relay_only {
         member.install_sealing_keys(&args.dir)?;
     }
     add_peers(&args.dir, &siblings)?;
     let key = certificate.certificate().key;
-    self::register(&args.member, certificate, args.mesh, None);
+    self::register(keys_dir, certificate, args.mesh, None);
     let dir = args.dir.display();
     if out.is_json() {
         out.json(
@@ -254,6 +273,9 @@ fn check(args: &DirArgs, out: &mut Printer) -> anyhow::Result<Exit> {
     }
     for warning in &config.warnings {
         print::warning(warning);
+    }
+    for finding in vatra_node::health::exposed_root_keys(&config) {
+        print::warning(&format!("{}; {}", finding.message, finding.remedy));
     }
     if config.key.purpose() == Purpose::Lab {
         print::warning("this node uses lab keys; never use them in production");

@@ -18,21 +18,23 @@ use super::exit::Exit;
 use super::input;
 use super::print::{self, Printer};
 use super::reload;
+use super::signing::{self, RootKey, RootKeyArgs};
 use super::target::Target;
+use crate::founding::signing_request::{DraftRevocation, NodeToCertify, SigningRequest};
 use crate::founding::{MemberKeys, current_charter, fingerprint_of, install_charter, write_charter};
 
 #[derive(Debug, Args)]
 #[command(
     after_help = "The old key is revoked in the same step. It can no longer be used to link or publish, but the entries already \
-     signed with it remain valid. Other nodes learn of both changes when this node starts."
+     signed with it remain valid. Other nodes learn of both changes when this node starts. With --request, the node must \
+     stay stopped until `vatra node accept` has run."
 )]
 pub(crate) struct RotateArgs {
     /// Node directory. The node must be stopped.
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
-    /// Key directory of the member, whose root key certifies the new key and revokes the old one.
-    #[arg(long, value_name = "DIR")]
-    member: PathBuf,
+    #[command(flatten)]
+    root: RootKeyArgs,
     /// Proceed even if peers may have entries of this node that are missing from its store. Those entries are retracted
     /// on all nodes.
     #[arg(long)]
@@ -50,9 +52,8 @@ pub(crate) struct RotateArgs {
 pub(crate) struct RevokeArgs {
     #[command(flatten)]
     node: RevokedNode,
-    /// Key directory of the member.
-    #[arg(long, value_name = "DIR")]
-    member: PathBuf,
+    #[command(flatten)]
+    root: RootKeyArgs,
     /// Proceed even if the queried node is missing entries of this member or does not know the key. The missing entries
     /// are permanently retracted on all nodes.
     #[arg(long)]
@@ -62,17 +63,29 @@ pub(crate) struct RevokeArgs {
 pub(super) fn rotate(args: &RotateArgs, out: &mut Printer) -> anyhow::Result<Exit> {
     // Skip the admission check: the certificate may be signed by a root key that the federation has since replaced.
     let config = NodeConfig::load_unadmitted(&args.dir)?;
-    let keys = load_member_keys(&args.member, config.member)?;
     let old = config.certificate.certificate();
     let name = format!("{} of {}, before key rotation", old.node, old.member);
-    check_root(&config.charter, &keys)?;
     let is_revoked = config.charter.is_revoked(config.member, &old.key);
-    let cut = maintenance::retire_key(&config, args.force || is_revoked)?;
+    let retire = || {
+        let cut = maintenance::retire_key(&config, args.force || is_revoked)?;
+        anyhow::Ok((!is_revoked).then_some(Revocation { key: old.key, name, only_of: None, cut }))
+    };
+    let keys = match args.root.get() {
+        RootKey::Local(keys_dir) => load_member_keys(keys_dir, config.member)?,
+        RootKey::Offline(file) => {
+            let revoke = retire()?.map(|it| DraftRevocation::new(&it, std::slice::from_ref(&config.certificate)));
+            let request = SigningRequest { revoke, ..SigningRequest::new(config.member, config.charter.clone()) };
+            let node = |key| NodeToCertify { node: old.node.clone(), site: Some(old.site.clone()), key, new: None };
+            let exit = signing::request_certificate(&args.dir, request, config.key.purpose(), node, file, out)?;
+            print::hint("keep the node stopped until you have run `vatra node accept`");
+            return Ok(exit);
+        }
+    };
+    check_root(&config.charter, &keys)?;
     // Revoke the old key before installing the new one. If the command is interrupted in between, the old key is
     // already unusable and the command can be run again.
-    if !is_revoked {
-        let revocation = Revocation { key: old.key, name, only_of: None, cut };
-        write_charter(&args.dir, &charter_with_revocation(&args.dir, &keys, revocation)?)?;
+    if let Some(revocation) = retire()? {
+        write_charter(&args.dir, &with_revocation(current_charter(&args.dir)?, &keys, revocation)?)?;
     }
     let certificate = replace_key(&args.dir, &config, &keys.root, input::now())?;
     let key = certificate.certificate().key;
@@ -82,7 +95,7 @@ pub(super) fn rotate(args: &RotateArgs, out: &mut Printer) -> anyhow::Result<Exi
     }
     out.line(&format!("new key of {} of {}: {key}", config.name, config.member))?;
     out.line(&format!("revoked the old key {}..; entries already signed with it remain valid", old.key.short()))?;
-    print::hint("start the node to announce the change to the federation");
+    print::hint("start the node to announce the change to the federation, and make a new backup");
     if config.mesh.peers == PeerSource::Listed {
         print::hint(
             "nodes that list this node as a peer need its new certificate: export it with `vatra node show` and \
@@ -103,8 +116,10 @@ pub(super) fn revoke(args: &RevokeArgs, target: &Target, out: &mut Printer) -> a
              stop it, create a new one with `vatra node init`, wait until the new node is linked, and pass its \
              directory to --dir"
     );
-    let keys = MemberKeys::load(&args.member)?;
-    let code = keys.public.code;
+    let (code, keys) = match args.root.get() {
+        RootKey::Local(keys_dir) => MemberKeys::load(keys_dir).map(|keys| (keys.public.code, Some(keys)))?,
+        RootKey::Offline(_) => (queried.certificate().member, None),
+    };
     if !args.force {
         check_caught_up(&plan, code, target)?;
     }
@@ -114,7 +129,16 @@ pub(super) fn revoke(args: &RevokeArgs, target: &Target, out: &mut Printer) -> a
                  node requires a new epoch (see `vatra charter revoke`)"
         );
     }
-    install_charter(dir, &charter_with_revocation(dir, &keys, plan.revocation.clone())?)?;
+    if let RootKey::Offline(file) = args.root.get() {
+        if !out.is_json() {
+            plan.print(&plan.revocation, out)?;
+        }
+        print::note("the key remains valid until you have run `vatra node accept`");
+        let revoke = Some(DraftRevocation::new(&plan.revocation, &plan.certificates));
+        return signing::write_request(&SigningRequest { revoke, ..SigningRequest::new(code, current_charter(dir)?) }, file, out);
+    }
+    let keys = keys.context("the member's keys are required")?;
+    install_charter(dir, &with_revocation(current_charter(dir)?, &keys, plan.revocation.clone())?)?;
     let exit = reload::apply(target)?;
     if out.is_json() {
         out.json(&json!({"key": key, "node": plan.revocation.name, "member": code, "statements": plan.revocation.cut.statements}))?;
@@ -147,9 +171,8 @@ fn check_caught_up(plan: &RevocationPlan, member: MemberCode, target: &Target) -
     Ok(())
 }
 
-/// Returns the node's charter with `revocation` added, signed by the member's root key.
-fn charter_with_revocation(dir: &Path, keys: &MemberKeys, revocation: Revocation) -> anyhow::Result<Charter> {
-    let mut charter = current_charter(dir)?;
+/// Returns `charter` with `revocation` added, signed by the member's root key.
+pub(super) fn with_revocation(mut charter: Charter, keys: &MemberKeys, revocation: Revocation) -> anyhow::Result<Charter> {
     check_root(&charter, keys)?;
     let own = OwnRevocation::sign(charter.founding_hash(), keys.public.code, revocation, &keys.root.secret())?;
     anyhow::ensure!(
@@ -160,7 +183,7 @@ fn charter_with_revocation(dir: &Path, keys: &MemberKeys, revocation: Revocation
 }
 
 /// Fails if the member's root key is not the one in the current charter.
-fn check_root(charter: &Charter, keys: &MemberKeys) -> anyhow::Result<()> {
+pub(super) fn check_root(charter: &Charter, keys: &MemberKeys) -> anyhow::Result<()> {
     let code = keys.public.code;
     let listed = charter.current().member(code);
     let listed = listed.with_context(|| format!("{code} is not a member in the current charter"))?;

@@ -1,30 +1,33 @@
 //! `vatra member rekey` and `vatra node key`: rotation of a member's sealing key, and installation of sealing keys on
 //! nodes.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use serde_json::json;
+use vatra_model::MemberCode;
+use vatra_model::charter::Charter;
 use vatra_node::config::keys::{Key, KeyKind};
 use vatra_node::config::{NodeConfig, sealing};
 use vatra_node::privileges::as_owner;
 
 use super::exit::Exit;
 use super::print::{self, Printer};
+use super::signing::{self, RootKey, RootKeyArgs};
 use super::target::Target;
 use super::{input, node_keys, reload};
 use crate::founding::install_charter;
+use crate::founding::signing_request::SigningRequest;
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "--dir must be one of the member's nodes, which replicates the new public key like an alert. Other members seal \
+    after_help = "The new key is written to the key directory. --dir must be one of the member's nodes, which replicates the new public key like an alert. Other members seal \
      to the new key as soon as they receive it. Records sealed earlier remain readable with the old key, including \
      by anyone who has stolen it."
 )]
 pub(crate) struct RekeyArgs {
-    /// Key directory of the member. The new key is written there.
-    #[arg(long, value_name = "DIR")]
-    member: PathBuf,
+    #[command(flatten)]
+    root: RootKeyArgs,
 }
 
 #[derive(Debug, Subcommand)]
@@ -43,12 +46,13 @@ pub(crate) enum KeyCommand {
 pub(super) fn rekey(args: &RekeyArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let dir = target.directory()?;
     let NodeConfig { member, mut charter, .. } = NodeConfig::load(dir)?;
-    let root = node_keys::load_member_keys(&args.member, member)?.root;
-    let key = Key::random(KeyKind::Sealing, root.purpose())?;
-    charter.rekey(member, vatra_seal::public_key(key.seed()), &root.secret(), input::now())?;
-    // Make the secret key durable before publishing the public key, or records could be sealed to a lost key.
-    let file = args.member.join(sealing::file_name(&key));
-    as_owner(&file, || key.write(&file, KeyKind::Sealing))?;
+    let keys_dir = match args.root.get() {
+        RootKey::Local(keys_dir) => keys_dir,
+        RootKey::Offline(file) => {
+            return signing::write_request(&SigningRequest { rekey: true, ..SigningRequest::new(member, charter) }, file, out);
+        }
+    };
+    let (key, file) = rotate(&mut charter, &node_keys::load_member_keys(keys_dir, member)?.root, member, keys_dir)?;
     // Install the key only if the directory already has sealing keys. A relay-only node must remain one, and keys
     // supplied by the service manager must not be written to disk.
     let is_installed = !sealing::node_keys(dir)?.is_empty();
@@ -68,6 +72,16 @@ pub(super) fn rekey(args: &RekeyArgs, target: &Target, out: &mut Printer) -> any
         ));
     }
     reload::apply(target)
+}
+
+/// Generates a sealing key, adds it to `charter` and writes it to `keys_dir`. Returns the key and its file.
+pub(super) fn rotate(charter: &mut Charter, root: &Key, member: MemberCode, keys_dir: &Path) -> anyhow::Result<(Key, PathBuf)> {
+    let key = Key::random(KeyKind::Sealing, root.purpose())?;
+    charter.rekey(member, vatra_seal::public_key(key.seed()), &root.secret(), input::now())?;
+    // Make the secret key durable before publishing the public key, or records could be sealed to a lost key.
+    let file = keys_dir.join(sealing::file_name(&key));
+    as_owner(&file, || key.write(&file, KeyKind::Sealing))?;
+    Ok((key, file))
 }
 
 pub(super) fn run(command: &KeyCommand, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {

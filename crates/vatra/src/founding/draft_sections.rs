@@ -24,7 +24,7 @@ pub(super) struct DraftExtension {
 
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct DraftRevocation {
+pub(crate) struct DraftRevocation {
     pub(super) key: NodeKey,
     #[serde(default, skip_serializing_if = "String::is_empty")]
     node: String,
@@ -33,7 +33,7 @@ pub(super) struct DraftRevocation {
     only_of: Option<MemberCode>,
     /// Certificates for `key`, in base64. They are not part of the epoch.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(super) certificates: Vec<String>,
+    pub(crate) certificates: Vec<String>,
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     statements: BTreeSet<ChangeId>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -71,7 +71,7 @@ impl DraftExtension {
 }
 
 impl DraftRevocation {
-    pub(super) fn new(revocation: &Revocation, certificates: &[SignedCertificate]) -> DraftRevocation {
+    pub(crate) fn new(revocation: &Revocation, certificates: &[SignedCertificate]) -> DraftRevocation {
         let of_key = certificates.iter().filter(|signed| signed.certificate().key == revocation.key);
         let certificates = of_key.map(|signed| BASE64_STANDARD.encode(signed.encode())).collect();
         DraftRevocation {
@@ -84,7 +84,7 @@ impl DraftRevocation {
         }
     }
 
-    pub(super) fn to_charter(&self) -> Revocation {
+    pub(crate) fn to_charter(&self) -> Revocation {
         let cut = DraftEntry::to_cut(&self.last_valid, &self.statements);
         Revocation { key: self.key, name: self.node.clone(), only_of: self.only_of, cut }
     }

@@ -10,7 +10,7 @@ use vatra_model::charter::{
     CHARTER_BYTES_MAX, CHARTER_NAME_BYTES_MAX, CharterMember, MEMBER_ADDRESSES_MAX, MemberRole, SealingPublicKey,
 };
 use vatra_model::{MemberCode, Public, RootKey};
-use vatra_node::config::keys::{Key, KeyError, KeyKind, Purpose, write_new};
+use vatra_node::config::keys::{Key, KeyError, KeyKind, Purpose, ROOT_FILE, write_new};
 use vatra_node::config::{CONFIG_FILE, FileKind, read_file, sealing};
 use vatra_node::privileges::as_owner;
 use vatra_store::replace_file;
@@ -18,7 +18,6 @@ use vatra_transport::DialAddress;
 
 use super::{create_private_dir, ensure_absent, passphrase, read_named};
 
-const ROOT_FILE: &str = "root.key";
 const SEALING_FILE: &str = "sealing.key";
 const PUBLIC_FILE: &str = "member.toml";
 /// Maximum size of a public member file in bytes.
@@ -55,6 +54,8 @@ pub(crate) struct PublicMember {
 impl MemberKeys {
     /// Generates the keys of a new member and writes them, with the public member file, to `dir`. Never overwrites a
     /// file.
+    ///
+    /// A production root key is encrypted if the operator supplies a passphrase.
     pub(crate) fn create(
         dir: &Path,
         code: MemberCode,
@@ -72,7 +73,8 @@ impl MemberKeys {
             "too many addresses: got {}, but a member can have at most {MEMBER_ADDRESSES_MAX}",
             addresses.len()
         );
-        as_owner(dir, || MemberKeys::generate(dir, code, name, addresses, purpose))
+        let passphrase = if purpose == Purpose::Real { passphrase::read_optional()? } else { None };
+        as_owner(dir, || MemberKeys::generate(dir, code, name, addresses, purpose, passphrase.as_deref()))
     }
 
     fn generate(
@@ -81,10 +83,12 @@ impl MemberKeys {
         name: &str,
         addresses: &[DialAddress],
         purpose: Purpose,
+        passphrase: Option<&str>,
     ) -> anyhow::Result<MemberKeys> {
         ensure_absent(&[dir.join(ROOT_FILE), dir.join(SEALING_FILE), dir.join(PUBLIC_FILE)])?;
         create_private_dir(dir)?;
-        let root = Key::create(&dir.join(ROOT_FILE), KeyKind::Root, purpose)?;
+        let root = Key::random(KeyKind::Root, purpose)?;
+        write_new(&dir.join(ROOT_FILE), root.to_text(KeyKind::Root, passphrase)?.as_bytes(), 0o600)?;
         let sealing = Key::create(&dir.join(SEALING_FILE), KeyKind::Sealing, purpose)?;
         let public = PublicMember {
             code,
@@ -95,6 +99,13 @@ impl MemberKeys {
         };
         write_new(&dir.join(PUBLIC_FILE), public.to_text()?.as_bytes(), 0o644)?;
         Ok(MemberKeys { root, public, dir: dir.to_owned() })
+    }
+
+    /// Returns a warning for the operator if the root key has no passphrase.
+    pub(crate) fn passphrase_warning(&self) -> Option<String> {
+        let path = self.dir.join(ROOT_FILE);
+        as_owner(&path, || Key::load(&path, KeyKind::Root)).ok()?;
+        Some(format!("{} has no passphrase; set one with `vatra member passphrase`", path.display()))
     }
 
     /// Copies the member's sealing keys to a node directory, so that the node can decrypt sealed records.
@@ -218,9 +229,13 @@ pub(crate) fn fingerprint_of(member: &CharterMember) -> String {
     fingerprint(member.code, &member.root, &member.sealing)
 }
 
-/// Returns the first 80 bits of the SHA-256 hash of the code and keys, as groups of four hexadecimal digits.
 fn fingerprint(code: MemberCode, root: &RootKey, sealing: &SealingPublicKey) -> String {
-    let digest = Sha256::digest(format!("vatra member v1 {code} {root} {sealing}"));
+    short_hash(&format!("vatra member v1 {code} {root} {sealing}"))
+}
+
+/// Returns the first 80 bits of the SHA-256 hash of `text`, as groups of four hexadecimal digits.
+pub(super) fn short_hash(text: &str) -> String {
+    let digest = Sha256::digest(text);
     let text = hex::encode(&digest[..10]);
     let groups: Vec<&str> = (0..text.len()).step_by(4).map(|start| &text[start..start + 4]).collect();
     groups.join(" ")

@@ -16,17 +16,34 @@ pub(crate) fn read_existing(key: &Path) -> anyhow::Result<String> {
     read("VATRA_PASSPHRASE_FILE", &format!("Passphrase for {}", key.display()))
 }
 
+const NEW_VARIABLE: &str = "VATRA_NEW_PASSPHRASE_FILE";
+
+/// Offers to protect a new root key. Returns `None` if there is neither a terminal nor a passphrase file, or if the
+/// operator enters nothing.
+pub(crate) fn read_optional() -> anyhow::Result<Option<String>> {
+    if std::env::var_os(NEW_VARIABLE).is_some() {
+        return read_new().map(Some);
+    }
+    if !Term::stderr().is_term() || !std::io::IsTerminal::is_terminal(&std::io::stdin()) {
+        return Ok(None);
+    }
+    let passphrase = read(NEW_VARIABLE, "Passphrase for the new root key (leave empty for none)")?;
+    Some(passphrase).filter(|passphrase| !passphrase.is_empty()).map(check_new).transpose()
+}
+
 /// Reads a new passphrase of at least `CHARS_MIN` characters. At a terminal, it must be typed twice.
 pub(crate) fn read_new() -> anyhow::Result<String> {
-    const VARIABLE: &str = "VATRA_NEW_PASSPHRASE_FILE";
-    let passphrase = read(VARIABLE, "New passphrase")?;
+    check_new(read(NEW_VARIABLE, "New passphrase")?)
+}
+
+fn check_new(passphrase: String) -> anyhow::Result<String> {
     ensure!(
         passphrase.chars().count() >= CHARS_MIN,
         "passphrase must be at least {CHARS_MIN} characters long; nothing was changed"
     );
-    let is_typed = std::env::var_os(VARIABLE).is_none();
+    let is_typed = std::env::var_os(NEW_VARIABLE).is_none();
     ensure!(
-        !is_typed || read(VARIABLE, "Repeat passphrase")? == passphrase,
+        !is_typed || read(NEW_VARIABLE, "Repeat passphrase")? == passphrase,
         "passphrases do not match; nothing was changed"
     );
     Ok(passphrase)

@@ -8,13 +8,23 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 
 /// Collector that reads `/proc/self` on each scrape. It reports nothing if procfs is unavailable.
+///
+/// It reads nothing else in `/proc`, because the systemd unit hides the rest with `ProcSubset=pid`.
 #[derive(Debug)]
-pub(super) struct ProcessCollector;
+pub(super) struct ProcessCollector {
+    /// Start time of the node in seconds since the Unix epoch.
+    start_seconds: f64,
+}
+
+impl ProcessCollector {
+    pub(super) fn new() -> ProcessCollector {
+        ProcessCollector { start_seconds: std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs_f64() }
+    }
+}
 
 /// Process statistics from Linux procfs.
 struct ProcessStats {
     cpu_seconds: f64,
-    start_seconds: f64,
     resident_bytes: u64,
     virtual_bytes: u64,
     open_files: u64,
@@ -31,11 +41,8 @@ impl ProcessStats {
         let field = |number: usize| fields.get(number - 3)?.parse::<u64>().ok();
         #[expect(clippy::cast_precision_loss, reason = "rounding is acceptable for a number of seconds")]
         let seconds = |ticks: u64| ticks as f64 / rustix::param::clock_ticks_per_second() as f64;
-        let system = fs::read_to_string("/proc/stat").ok()?;
-        let booted: f64 = system.lines().find_map(|line| line.strip_prefix("btime "))?.trim().parse().ok()?;
         Some(ProcessStats {
             cpu_seconds: seconds(field(14)? + field(15)?),
-            start_seconds: booted + seconds(field(22)?),
             resident_bytes: field(24)? * rustix::param::page_size() as u64,
             virtual_bytes: field(23)?,
             open_files: fs::read_dir("/proc/self/fd").ok()?.count() as u64,
@@ -67,7 +74,7 @@ impl Collector for ProcessCollector {
             let gauge = ConstGauge::new(value);
             gauge.encode(encoder.encode_descriptor(name, help, None, gauge.metric_type())?)?;
         }
-        let start = ConstGauge::new(stats.start_seconds);
+        let start = ConstGauge::new(self.start_seconds);
         let help = "Start time of the process in seconds since the Unix epoch";
         start.encode(encoder.encode_descriptor("process_start_time_seconds", help, None, start.metric_type())?)
     }

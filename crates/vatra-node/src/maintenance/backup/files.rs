@@ -1,32 +1,20 @@
-//! File operations on store directories: durable copying, checksums and atomic replacement.
+//! File operations on store directories: listing, durable copying and atomic replacement.
 
 use std::fs::{self, File};
-use std::io::{self, Read, Seek};
+use std::io;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
-use serde::{Deserialize, Serialize};
-use sha2::{Digest, Sha256};
 use vatra_store::create_private_dir;
 
 use crate::privileges::as_owner;
 
 /// Runtime files of the process that has the store open, which are excluded from copies.
 const RUNTIME_FILES: [&str; 2] = ["LOCK", "ballast"];
-/// Size of the read buffer in bytes.
-const COPY_BUFFER_BYTES: usize = 256 * 1024;
 /// Maximum number of files in a store.
 const FILES_MAX: usize = 10_000;
-
-/// Relative path, size and SHA-256 hash of a store file.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(super) struct FileChecksum {
-    pub(super) path: PathBuf,
-    bytes: u64,
-    sha256: String,
-}
 
 /// Store directory, with the origin of its path. The origin determines as which user root accesses it.
 #[derive(Clone, Copy, Debug)]
@@ -50,21 +38,13 @@ impl Location<'_> {
     }
 }
 
-/// Copies and syncs the files of a store. Returns their checksums, sorted by path.
-pub(super) fn copy_store(from: Location<'_>, to: Location<'_>) -> anyhow::Result<Vec<FileChecksum>> {
-    let mut files = Vec::new();
-    copy_subtree(from, to, Path::new(""), &mut files)?;
-    to.access(Path::new(".."), |parent| File::open(parent)?.sync_all())?;
-    files.sort();
-    Ok(files)
+/// Copies and syncs the files of a store.
+pub(super) fn copy_store(from: Location<'_>, to: Location<'_>) -> anyhow::Result<()> {
+    copy_subtree(from, to, Path::new(""), &mut 0)?;
+    to.access(Path::new(".."), |parent| File::open(parent)?.sync_all())
 }
 
-fn copy_subtree(
-    from: Location<'_>,
-    to: Location<'_>,
-    relative: &Path,
-    files: &mut Vec<FileChecksum>,
-) -> anyhow::Result<()> {
+fn copy_subtree(from: Location<'_>, to: Location<'_>, relative: &Path, files: &mut usize) -> anyhow::Result<()> {
     to.access(relative, create_private_dir)?;
     let mut items = from.access(relative, |dir| fs::read_dir(dir))?;
     let mut next = |_: &Path| items.next().map(|item| item.and_then(|item| Ok((item.file_type()?, item)))).transpose();
@@ -74,33 +54,50 @@ fn copy_subtree(
             copy_subtree(from, to, &relative, files)?;
         } else if kind.is_file() && !RUNTIME_FILES.iter().any(|name| relative == Path::new(name)) {
             ensure!(
-                files.len() < FILES_MAX,
+                *files < FILES_MAX,
                 "{} is not part of a store: there are more than {FILES_MAX} files",
                 item.path().display()
             );
-            files.push(copy_file(from, to, relative)?);
+            *files += 1;
+            copy_file(from, to, &relative)?;
         }
     }
     to.access(relative, |dir| File::open(dir)?.sync_all())
 }
 
-fn copy_file(from: Location<'_>, to: Location<'_>, path: PathBuf) -> anyhow::Result<FileChecksum> {
-    let mut source = from.access(&path, |file| File::open(file))?;
-    let (copied, (bytes, sha256)) = to.access(&path, |file| {
+fn copy_file(from: Location<'_>, to: Location<'_>, path: &Path) -> anyhow::Result<()> {
+    let mut source = from.access(path, |file| File::open(file))?;
+    to.access(path, |file| {
         // Do not copy the mode: it could make a set-user-ID program of a file that now belongs to root.
-        let mut copy = File::options().read(true).write(true).create_new(true).mode(0o600).open(file)?;
-        let copied = io::copy(&mut source, &mut copy)?;
-        copy.sync_all()?;
-        copy.rewind()?;
-        Ok((copied, checksum(&copy)?))
-    })?;
-    ensure!(bytes == copied, "copy of {}: read {bytes} bytes, expected {copied}", path.display());
-    Ok(FileChecksum { path, bytes, sha256 })
+        let mut copy = File::options().write(true).create_new(true).mode(0o600).open(file)?;
+        io::copy(&mut source, &mut copy)?;
+        copy.sync_all()
+    })
 }
 
-/// Removes the runtime files from a closed store, syncs the remaining files and returns their checksums, sorted by
-/// path.
-pub(super) fn finalize_store(store: &Path) -> anyhow::Result<Vec<FileChecksum>> {
+/// Appends the file `path`, or the regular files below it, to `files`, each after its name relative to `name`.
+pub(super) fn list_files(path: &Path, name: &Path, files: &mut Vec<(PathBuf, PathBuf)>) -> io::Result<()> {
+    if fs::metadata(path)?.is_file() {
+        files.push((name.to_owned(), path.to_owned()));
+        return Ok(());
+    }
+    for item in fs::read_dir(path)? {
+        let item = item?;
+        // A link to a directory could form a cycle.
+        let is_wanted = item.path().is_file() || item.file_type().is_ok_and(|kind| kind.is_dir());
+        if is_wanted && !RUNTIME_FILES.iter().any(|runtime| item.file_name() == *runtime) {
+            match list_files(&item.path(), &name.join(item.file_name()), files) {
+                // A running node deletes files of its inbox and audit log.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                listed => listed?,
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Removes the runtime files from a closed store, and syncs the remaining files.
+pub(super) fn finalize_store(store: &Path) -> anyhow::Result<()> {
     for name in RUNTIME_FILES {
         match fs::remove_file(store.join(name)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
@@ -110,42 +107,8 @@ pub(super) fn finalize_store(store: &Path) -> anyhow::Result<Vec<FileChecksum>> 
         }
     }
     let mut files = Vec::new();
-    checksum_subtree(store, Path::new(""), &mut files)?;
-    files.sort();
-    Ok(files)
-}
-
-/// Syncs the files under `relative` and appends their checksums to `files`.
-fn checksum_subtree(store: &Path, relative: &Path, files: &mut Vec<FileChecksum>) -> anyhow::Result<()> {
-    let dir = store.join(relative);
-    for item in fs::read_dir(&dir).with_context(|| display_path(&dir))? {
-        let item = item.with_context(|| display_path(&dir))?;
-        let path = relative.join(item.file_name());
-        if item.file_type().with_context(|| display_path(&dir))?.is_dir() {
-            checksum_subtree(store, &path, files)?;
-            continue;
-        }
-        let file = File::open(item.path()).with_context(|| display_path(&item.path()))?;
-        file.sync_all().with_context(|| display_path(&item.path()))?;
-        let (bytes, sha256) = checksum(&file).with_context(|| display_path(&item.path()))?;
-        files.push(FileChecksum { path, bytes, sha256 });
-    }
-    sync(&dir)
-}
-
-/// Returns the length and the hexadecimal SHA-256 hash of a file.
-fn checksum(mut file: &File) -> io::Result<(u64, String)> {
-    let mut hash = Sha256::new();
-    let mut buffer = vec![0; COPY_BUFFER_BYTES];
-    let mut bytes = 0;
-    loop {
-        let length = file.read(&mut buffer)?;
-        if length == 0 {
-            return Ok((bytes, hex::encode(hash.finalize())));
-        }
-        hash.update(&buffer[..length]);
-        bytes += length as u64;
-    }
+    list_files(store, Path::new(""), &mut files).with_context(|| display_path(store))?;
+    files.iter().try_for_each(|(_, path)| sync(path).and_then(|()| sync_parent(path)))
 }
 
 /// Moves `staged` to `target`, atomically if the file system supports `RENAME_EXCHANGE`.

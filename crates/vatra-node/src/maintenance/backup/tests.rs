@@ -13,14 +13,13 @@ fn copy_excludes_runtime_files() {
     let temp = tempfile::tempdir().unwrap();
     let (from, to) = (temp.path().join("store"), temp.path().join("copies/store"));
     store(&from, "data");
-    let files = copy_store(Configured(&from), Named(&to)).unwrap();
-    let paths: Vec<&Path> = files.iter().map(|file| file.path.as_path()).collect();
-    assert_eq!(paths, [Path::new("FORMAT"), Path::new("sled/db")]);
+    copy_store(Configured(&from), Named(&to)).unwrap();
     assert_eq!(fs::read(to.join("sled/db")).unwrap(), b"data");
     assert!(!to.join("LOCK").exists() && !to.join("ballast").exists());
-    store(&from, "Data");
-    let changed = copy_store(Configured(&from), Named(&temp.path().join("again"))).unwrap();
-    assert_eq!((files[0] == changed[0], files[1] == changed[1]), (true, false), "checksums must reflect file contents");
+    let mut files = Vec::new();
+    list_files(&from, Path::new("store"), &mut files).unwrap();
+    files.sort();
+    assert_eq!(Vec::from_iter(files.iter().map(|(name, _)| name)), ["store/FORMAT", "store/sled/db"].map(Path::new));
 }
 
 #[test]
@@ -47,15 +46,12 @@ fn find_store_accepts_parent_or_store_directory() {
 
 #[test]
 fn unsupported_manifest_version_is_rejected() {
-    let temp = tempfile::tempdir().unwrap();
-    assert_eq!(read_manifest(temp.path()).unwrap(), None);
-    let manifest = |version: u32| {
-        let text = format!(
-            r#"{{"version":{version},"node":"00","name":"ua-1","member":"UA","federation":"11","made_at_ms":5,"files":[]}}"#
-        );
-        fs::write(temp.path().join(MANIFEST_FILE), text).unwrap();
-        read_manifest(temp.path())
-    };
-    assert_eq!(manifest(1).unwrap().unwrap().name, "ua-1");
-    assert!(manifest(2).unwrap_err().to_string().contains("unsupported backup version 2"));
+    let error = archive::parse_manifest(br#"{"version": 3, "layout": "new"}"#).unwrap_err();
+    assert!(error.to_string().contains("unsupported backup version 3"), "{error}");
+}
+
+#[test]
+fn only_plain_relative_paths_are_inside() {
+    assert!(["node.toml", "store/FORMAT"].map(Path::new).into_iter().all(is_inside));
+    assert!(!["", "/etc/hosts", "../other", "store/../.."].map(Path::new).into_iter().any(is_inside));
 }

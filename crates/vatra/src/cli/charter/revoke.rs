@@ -85,7 +85,7 @@ pub(in crate::cli) struct RevocationPlan {
     /// Member that owns the key, or `None` if the queried node does not know the key.
     pub(in crate::cli) member: Option<MemberCode>,
     /// Certificates for the key that the queried node knows.
-    certificates: Vec<SignedCertificate>,
+    pub(in crate::cli) certificates: Vec<SignedCertificate>,
     logs: Vec<LogCutoff>,
 }
 

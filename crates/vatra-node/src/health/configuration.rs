@@ -1,0 +1,43 @@
+//! Diagnostic rules for a node's configuration: exposed root keys, backup recipients and the expiry of tokens.
+
+use vatra_api_types::Finding;
+use vatra_api_types::IssueSeverity::{Note, Warning};
+use vatra_model::WallMs;
+
+use super::{FindingExt, finding};
+use crate::config::NodeConfig;
+use crate::config::keys::{self, Purpose};
+
+/// Time before its expiry from which a token is reported: 14 days.
+const EXPIRY_NOTICE_MS: u64 = 14 * 24 * 3_600_000;
+
+/// Returns a finding for each root key near the node directory that this process can still read.
+pub fn exposed_root_keys(config: &NodeConfig) -> Vec<Finding> {
+    let describe = |path: &std::path::PathBuf| {
+        let is_encrypted = keys::is_encrypted(path)?;
+        let state = if is_encrypted { "it has a passphrase" } else { "it has no passphrase" };
+        let message = format!("the node's user can read the member's root key {}, and {state}", path.display());
+        let remedy = "move the key directory to offline media; `vatra member sign` uses it there";
+        // A node that runs as root, as in a trial, can read every file. Moving the key within the host would not help.
+        let severity = if is_encrypted || rustix::process::geteuid().is_root() { Note } else { Warning };
+        Some(finding(severity, "root-key-exposed", message, remedy).about(path.display()))
+    };
+    config.root_keys.iter().filter_map(describe).collect()
+}
+
+/// Evaluates all rules of this module.
+pub(crate) fn review(config: &NodeConfig, now: WallMs) -> Vec<Finding> {
+    let mut findings = exposed_root_keys(config);
+    if config.backup_recipients.is_empty() && config.key.purpose() == Purpose::Real {
+        let message = "backups are encrypted only to the node's key, so they are useless if this machine is lost";
+        let remedy = "create a key with `age-keygen` on another machine, and add its public key to backup.recipients";
+        findings.push(finding(Note, "backup-recipient", message, remedy));
+    }
+    for token in &config.api.tokens {
+        let Some(at) = token.expires.filter(|at| *at <= now.plus(EXPIRY_NOTICE_MS)) else { continue };
+        let message = format!("token {:?} {} at {at}", token.name, if at <= now { "expired" } else { "expires" });
+        let remedy = "give its client a new token from `vatra token add`, and remove this one";
+        findings.push(finding(Note, "token-expiry", message, remedy).about(&token.name));
+    }
+    findings
+}

@@ -1,0 +1,252 @@
+//! Restoration and verification of a backup archive.
+//!
+//! The archive is extracted and checked in a temporary directory before the node is touched. The store is then
+//! replaced. Of the other files, only missing ones are installed, because the node's own are at least as new.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+
+use age::{Identity, IdentityFile};
+use anyhow::{Context, bail, ensure};
+use vatra_model::{NodeKey, WallMs};
+use vatra_projection::incarnations::IncarnationRequest;
+use vatra_store::{StoreLock, create_private_dir, replace_file};
+
+use super::archive::{self, Manifest, is_inside};
+use super::files::Location::Configured;
+use super::files::{copy_store, display_path, exchange, remove_dir, sibling_path, sync, sync_parent};
+use super::{BACKUP_INBOX, BACKUP_STORE, Restoration, STATE_FILES, check_store_owner, prepare, without_copy_path};
+use crate::config::backup_keys::node_identities;
+use crate::config::directory::lock_files;
+use crate::config::keys::{Key, KeyKind};
+use crate::config::retired_keys::{self, local_secrets};
+use crate::config::{
+    ADMIN_TOKEN_FILE, CHARTER_FILE, CONFIG_FILE, ConfigFile, KEY_FILE, NodeConfig, TokensFile, read_charter, read_file,
+    sealing,
+};
+use crate::core::boot::fence_path;
+use crate::maintenance::fsck;
+use crate::privileges::as_owner;
+
+/// Name of the temporary directory in the node directory.
+const STAGING: &str = "backup.extracting";
+/// Maximum size of an age identity file, in bytes.
+const IDENTITY_BYTES_MAX: usize = 64 * 1024;
+
+/// An archive to restore or verify.
+#[derive(Clone, Copy, Debug)]
+pub struct BackupSource<'a> {
+    /// Path of the archive.
+    pub file: &'a Path,
+    /// File with an age identity for one of `backup.recipients`. Needed if the node directory has no node key.
+    pub identity: Option<&'a Path>,
+}
+
+/// A directory that is deleted on drop, because it contains keys.
+struct Staging {
+    path: PathBuf,
+    _lock: File,
+}
+
+impl Drop for Staging {
+    fn drop(&mut self) {
+        // The next command removes any remainder.
+        let _ = fs::remove_dir_all(&self.path);
+    }
+}
+
+/// A verified archive of the node, laid out as a node directory.
+struct Extracted {
+    manifest: Manifest,
+    /// The archived configuration, with all paths in the staging directory.
+    config: NodeConfig,
+    entries: u64,
+    _staging: Staging,
+}
+
+/// Checks that a backup restores: decrypts it, verifies its signature, loads its configuration and keys, and checks
+/// every row of its store like [`fsck`]. Returns the manifest and the number of entries.
+///
+/// `dir` needs free space for the content. The node may be running, and is not changed.
+///
+/// # Errors
+/// Fails if the backup cannot be decrypted, is corrupt, or belongs to another node than the one in `dir`.
+pub fn verify_backup(
+    dir: &Path,
+    source: BackupSource<'_>,
+    progress: impl FnMut(u64, u64),
+) -> anyhow::Result<(Manifest, u64)> {
+    let extracted = extract(dir, source)?;
+    let outcome = fsck(&extracted.config, progress)?;
+    ensure!(
+        outcome.is_clean(),
+        "the store in the backup is corrupt ({} findings); run `vatra fsck` on the node",
+        outcome.report.findings_count + outcome.global_findings.len() as u64
+    );
+    Ok((extracted.manifest, extracted.entries))
+}
+
+/// Restores the stopped node in `dir` from an archive. `dir` may be missing or empty.
+///
+/// # Errors
+/// Fails without changing the node if it is running, or if the backup cannot be decrypted, is corrupt or belongs to
+/// another node. After an I/O error during the installation, the command can be repeated.
+pub fn restore_archive(dir: &Path, source: BackupSource<'_>, now: WallMs) -> anyhow::Result<Restoration> {
+    let current = exists(&dir.join(CONFIG_FILE))?.then(|| ConfigFile::read(dir)).transpose()?;
+    let lock = |file: &ConfigFile| StoreLock::acquire(&file.store(dir)?.path).context("stop the node first");
+    let _store_lock = current.as_ref().map(lock).transpose()?;
+    let Extracted { manifest, config: archived, entries, _staging } = extract(dir, source)?;
+    let _lock = lock_files(dir)?;
+    let is_new = current.is_none();
+    let file = current.map_or_else(|| ConfigFile::read(&archived.dir), Ok)?;
+    let (identity, store) = (file.identity()?, file.store(dir)?);
+    ensure!(store.engine == archived.store.engine, "store.engine must be {:?}", archived.store.engine.as_str());
+    if is_new {
+        let store_path = store.path.strip_prefix(dir).unwrap_or(&store.path);
+        let is_contained = [&*identity.key_file, &identity.charter_file, store_path].into_iter().all(is_inside);
+        // The node could have chosen these paths, and root must not follow them.
+        ensure!(
+            is_contained || !rustix::process::geteuid().is_root(),
+            "the configuration in the backup has paths outside the node directory; give {} to the node's user first",
+            dir.display()
+        );
+    }
+    let _new_store_lock = is_new.then(|| lock(&file)).transpose()?;
+
+    let mut installed = Vec::new();
+    let mut install = |name: &Path, to: PathBuf| {
+        if exists(&archived.dir.join(name))? && !exists(&to)? {
+            move_path(&archived.dir.join(name), &to)?;
+            installed.push(display_path(name));
+        }
+        anyhow::Ok(())
+    };
+    if identity.certificate.certificate().key == manifest.node {
+        install(KEY_FILE.as_ref(), dir.join(&identity.key_file))?;
+    }
+    install(CHARTER_FILE.as_ref(), dir.join(&identity.charter_file))?;
+    // A node with a fence has run on this disk, so a missing file was deleted deliberately or never existed.
+    let has_run = exists(&fence_path(dir))?;
+    if !has_run {
+        STATE_FILES.iter().try_for_each(|name| install(name.as_ref(), dir.join(name)))?;
+        install(retired_keys::FILE.as_ref(), dir.join(retired_keys::FILE))?;
+        install(BACKUP_INBOX.as_ref(), store.inbox_path())?;
+    }
+    file.tls_files().filter(|name| is_inside(name)).try_for_each(|name| install(name, dir.join(name)))?;
+    if is_new {
+        install(ADMIN_TOKEN_FILE.as_ref(), dir.join(ADMIN_TOKEN_FILE))?;
+        install(CONFIG_FILE.as_ref(), dir.join(CONFIG_FILE))?;
+    }
+    let (own_keys, archived_keys) = (sealing::node_keys(dir)?.len(), sealing::node_keys(&archived.dir)?);
+    if !file.is_relay_only() && !archived_keys.is_empty() && (!has_run || own_keys == 0) {
+        sealing::add(dir, &archived_keys)?;
+        installed.push("sealing keys".to_owned());
+    }
+    if crate::audit::restore(dir, &archived.dir, now).context("failed to restore the audit log")? {
+        installed.push("audit log".to_owned());
+    }
+
+    let staged = sibling_path(&store.path, "restoring");
+    remove_dir(&staged)?;
+    move_path(&archived.store.path, &staged)?;
+    let kept = exchange(&store.path, &staged, &sibling_path(&store.path, &format!("before-restore-{}", now.0)))?;
+    let mut tokens = file.tokens()?;
+    TokensFile::read(dir)?.add_to(&mut tokens)?;
+    let omitted = archived.api.tokens.iter().filter(|old| tokens.iter().all(|token| token.sha256 != old.sha256));
+    let omitted_tokens = omitted.map(|token| token.name.clone()).collect();
+    Ok(Restoration { store: store.path, kept, entries, manifest: Some(manifest), installed, omitted_tokens })
+}
+
+fn extract(dir: &Path, source: BackupSource<'_>) -> anyhow::Result<Extracted> {
+    let BackupSource { file: from, identity } = source;
+    let (mut identities, own_keys) = own_identities(dir)?;
+    if let Some(path) = identity {
+        let bytes = as_owner(path, || read_file(path, IDENTITY_BYTES_MAX)).with_context(|| display_path(path))?;
+        let parsed = IdentityFile::from_buffer(&bytes[..]).with_context(|| display_path(path))?.into_identities()?;
+        identities.extend(parsed.into_iter().map(|identity| identity as Box<dyn Identity>));
+    }
+    ensure!(
+        !identities.is_empty(),
+        "{} has no node key with which to decrypt the backup; copy the key there as {KEY_FILE}, or pass the identity \
+         of one of the backup's recipients with --identity",
+        dir.display()
+    );
+    let file = as_owner(from, || File::open(from)).with_context(|| display_path(from))?;
+    let path = dir.join(STAGING);
+    create_private_dir(&path).with_context(|| display_path(&path))?;
+    let lock = lock_files(&path)?;
+    // Remove what an interrupted command has left. The lock stays with the outer directory.
+    let (root, staging) = (path.join("node"), Staging { path, _lock: lock });
+    remove_dir(&root)?;
+    let check = || {
+        let Some(manifest) = archive::extract(file, &identities, &root)? else {
+            bail!(
+                "it is not encrypted to this node's key; if it is a backup of this node, pass the identity of one of its \
+                 recipients with --identity; to create a node from another node's store, use `vatra node clone`"
+            );
+        };
+        ensure!(
+            own_keys.is_empty() || own_keys.contains(&manifest.node),
+            "it belongs to node {} of {}, which has a different key; to create a node from another node's store, use \
+             `vatra node clone`",
+            manifest.name.escape_debug(),
+            manifest.member
+        );
+        let mut config = NodeConfig::load_archived(&root)?;
+        config.store.path = root.join(BACKUP_STORE);
+        ensure!(config.certificate.certificate().key == manifest.node, "it is not signed by the node that it contains");
+        config.charter.admit_log(&config.certificate)?;
+        if let Some(charter) = charter_path(dir).filter(|path| path.exists()) {
+            let is_same = read_charter(&charter)?.founding_hash() == config.charter.founding_hash();
+            ensure!(is_same, "it belongs to another federation");
+        }
+        let entries = prepare(&config, &config.store.path, IncarnationRequest::Restored, check_store_owner)?;
+        Ok((manifest, config, entries))
+    };
+    match check() {
+        Ok((manifest, config, entries)) => Ok(Extracted { manifest, config, entries, _staging: staging }),
+        Err(error) => {
+            let message = format!("cannot use the backup {} (the node is unchanged)", from.display());
+            Err(without_copy_path(&error, &root).context(message))
+        }
+    }
+}
+
+/// The age identities of a node, and the keys that it has or had.
+type OwnIdentities = (Vec<Box<dyn Identity>>, Vec<NodeKey>);
+
+/// Returns the identities and keys of the node in `dir`, as far as its files exist.
+fn own_identities(dir: &Path) -> anyhow::Result<OwnIdentities> {
+    let configured = exists(&dir.join(CONFIG_FILE))?.then(|| ConfigFile::read(dir)?.identity()).transpose()?;
+    let path = dir.join(configured.as_ref().map_or(Path::new(KEY_FILE), |identity| &identity.key_file));
+    let mut keys = Vec::from_iter(configured.map(|identity| identity.certificate.certificate().key));
+    if !exists(&path)? {
+        return Ok((Vec::new(), keys));
+    }
+    let key = Key::load(&path, KeyKind::Node)?;
+    keys.extend(local_secrets(dir, &key).into_iter().map(|(key, _)| key));
+    Ok((node_identities(dir, &key), keys))
+}
+
+fn charter_path(dir: &Path) -> Option<PathBuf> {
+    Some(dir.join(ConfigFile::read(dir).ok()?.identity().ok()?.charter_file))
+}
+
+/// Moves a file or directory durably, copying it if `to` is on another file system.
+fn move_path(from: &Path, to: &Path) -> anyhow::Result<()> {
+    to.parent().map_or(Ok(()), create_private_dir).with_context(|| display_path(to))?;
+    match fs::rename(from, to) {
+        Err(error) if error.kind() == std::io::ErrorKind::CrossesDevices && from.is_dir() => {
+            copy_store(Configured(from), Configured(to))?;
+        }
+        Err(error) if error.kind() == std::io::ErrorKind::CrossesDevices => {
+            replace_file(to, &fs::read(from)?).with_context(|| display_path(to))?;
+        }
+        moved => moved.with_context(|| display_path(to))?,
+    }
+    sync(to).and_then(|()| sync_parent(to))
+}
+
+fn exists(path: &Path) -> anyhow::Result<bool> {
+    path.try_exists().with_context(|| display_path(path))
+}

@@ -1,0 +1,275 @@
+//! `--request`, `vatra member sign` and `vatra node accept`: key operations with a root key on another machine.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, ensure};
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use clap::Args;
+use serde_json::json;
+use vatra_model::NodeKey;
+use vatra_model::certificate::{NodeCertificate, SignedCertificate};
+use vatra_model::charter::Charter;
+use vatra_node::config::directory::{NodePlan, PeerAddition, add_peers, create_private_dir, ensure_absent, install_key};
+use vatra_node::config::keys::{Key, KeyKind, Purpose};
+use vatra_node::config::{CONFIG_FILE, EngineKind, NodeConfig, PeerSource, decode_certificate};
+use vatra_node::maintenance;
+use vatra_node::privileges::as_owner;
+use vatra_store::replace_file;
+
+use super::exit::Exit;
+use super::print::{self, Printer};
+use super::target::Target;
+use super::{input, node_keys, reload, sealing_keys};
+use crate::founding::node_register::NodeRegister;
+use crate::founding::signing_request::{
+    EncodedCharter, NewNode, NodeToCertify, Sibling, SigningRequest, SigningResponse,
+};
+use crate::founding::{MemberKeys, install_charter, write_charter, write_public};
+
+/// The node key that waits for its certificate, in the node directory.
+const PENDING_KEY: &str = "pending.key";
+/// The node's copy of the request for that certificate.
+const PENDING_REQUEST: &str = "pending.request";
+
+/// The two ways to obtain a signature by the root key.
+#[derive(Debug, Args)]
+#[group(required = true, multiple = false)]
+pub(crate) struct RootKeyArgs {
+    /// Key directory of the member, if its root key is on this machine.
+    #[arg(long, value_name = "DIR")]
+    member: Option<PathBuf>,
+    /// Write a signing request for `vatra member sign` instead, if the root key is on another machine.
+    #[arg(long, value_name = "FILE")]
+    request: Option<PathBuf>,
+}
+
+/// The location of the root key.
+pub(super) enum RootKey<'a> {
+    /// The member's key directory.
+    Local(&'a Path),
+    /// The request file to write.
+    Offline(&'a Path),
+}
+
+impl RootKeyArgs {
+    pub(super) fn get(&self) -> RootKey<'_> {
+        match &self.member {
+            Some(dir) => RootKey::Local(dir),
+            None => RootKey::Offline(self.request.as_deref().expect("clap requires one of the two options")),
+        }
+    }
+}
+
+#[derive(Debug, Args)]
+#[command(after_help = "Run this command on the machine that has the root key. Sign only if the fingerprint equals the one that \
+    was printed when the request was written. At a terminal, the command asks for confirmation.")]
+pub(crate) struct SignArgs {
+    /// Request written by `vatra node init`, `node rotate-key`, `node revoke` or `member rekey` with --request.
+    request: PathBuf,
+    /// Key directory of the member.
+    #[arg(long, value_name = "DIR")]
+    member: PathBuf,
+    /// File to write, for `vatra node accept`.
+    #[arg(long, value_name = "FILE")]
+    out: PathBuf,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct AcceptArgs {
+    /// File written by `vatra member sign`.
+    signed: PathBuf,
+}
+
+/// Writes `request` to `file`, and prints its fingerprint.
+pub(super) fn write_request(request: &SigningRequest, file: &Path, out: &mut Printer) -> anyhow::Result<Exit> {
+    write_public(file, request.to_text()?.as_bytes())?;
+    let (fingerprint, name) = (request.fingerprint()?, file.display());
+    out.json_or_line(&json!({"request": file, "fingerprint": fingerprint}), &format!("wrote {name}, fingerprint {fingerprint}"))?;
+    print::hint(&format!("on the machine with the root key, run: vatra member sign {name} --member DIR --out FILE"));
+    Ok(Exit::Success)
+}
+
+/// Generates a node key in `dir`, and writes `request` with the certificate that `describe` gives for that key.
+///
+/// Replaces an earlier request that was not accepted.
+pub(super) fn request_certificate(
+    dir: &Path,
+    mut request: SigningRequest,
+    purpose: Purpose,
+    describe: impl FnOnce(NodeKey) -> NodeToCertify,
+    file: &Path,
+    out: &mut Printer,
+) -> anyhow::Result<Exit> {
+    as_owner(file, || ensure_absent(&[file.to_owned()]))?;
+    let key = Key::random(KeyKind::Node, purpose)?;
+    request.certify = Some(describe(NodeKey(key.public())));
+    create_private_dir(dir)?;
+    for (name, text) in [(PENDING_KEY, key.to_text(KeyKind::Node, None)?), (PENDING_REQUEST, request.to_text()?)] {
+        replace_file(&dir.join(name), text.as_bytes()).with_context(|| dir.display().to_string())?;
+    }
+    write_request(&request, file, out)
+}
+
+pub(super) fn sign(args: &SignArgs, out: &mut Printer) -> anyhow::Result<Exit> {
+    let request = SigningRequest::read(&args.request)?;
+    as_owner(&args.out, || ensure_absent(std::slice::from_ref(&args.out)))?;
+    let (keys, register) = (node_keys::load_member_keys(&args.member, request.member)?, NodeRegister::read(&args.member)?);
+    let mut charter = request.charter.0.clone();
+    node_keys::check_root(&charter, &keys)?;
+    let certify = |node: &NodeToCertify| {
+        let site = node.site.clone().map_or_else(|| register.default_site(), Ok)?;
+        let (member, now) = (request.member, input::now());
+        let claim = NodeCertificate { member, site, node: node.node.clone(), key: node.key, not_before: now, serial: now.0 };
+        anyhow::Ok(claim.sign(&keys.root.secret())?)
+    };
+    let certificate = request.certify.as_ref().map(certify).transpose()?;
+    let effects = describe(&request, certificate.as_ref(), &keys)?;
+    let fingerprint = request.fingerprint()?;
+    // The operator must see this before confirming, even if the output is JSON.
+    print::note(&format!("request {fingerprint} of {} in {}", request.member, print::sanitize(&charter.current().federation)));
+    effects.iter().for_each(|effect| print::note(&print::sanitize(effect)));
+    let is_attended = print::stderr_is_terminal() && std::io::IsTerminal::is_terminal(&std::io::stdin());
+    ensure!(!is_attended || input::confirm("Sign this request?", std::io::stdin())?, "nothing was signed");
+
+    if let Some(revocation) = &request.revoke {
+        charter = node_keys::with_revocation(charter, &keys, revocation.to_charter())?;
+    }
+    let sealing_key = request.rekey.then(|| sealing_keys::rotate(&mut charter, &keys.root, request.member, &args.member));
+    let sealing_key = sealing_key.transpose()?.map(|(_, file)| file);
+    let mut sibling = Vec::new();
+    if let Some((certificate, NewNode { mesh, .. })) = certificate.as_ref().zip(request.certify.and_then(|node| node.new)) {
+        let NodeCertificate { site, node, .. } = certificate.certificate();
+        let encode = |peer: PeerAddition| Sibling {
+            certificate: BASE64_STANDARD.encode(peer.certificate.encode()),
+            address: peer.address.map(|address| address.to_string()),
+        };
+        sibling.extend(register.siblings(site, node, &mesh.into()).into_iter().map(encode));
+        super::node::register(&args.member, certificate.clone(), mesh, None);
+    }
+    let certificate = certificate.map(|signed| BASE64_STANDARD.encode(signed.encode()));
+    let response = SigningResponse { certificate, signed_charter: EncodedCharter(charter), sibling };
+    write_public(&args.out, response.to_text()?.as_bytes())?;
+    let result = json!({"signed": args.out, "fingerprint": fingerprint, "effects": effects, "sealing_key": sealing_key});
+    out.json_or_line(&result, &format!("wrote {}", args.out.display()))?;
+    if let Some(file) = sealing_key {
+        print::hint(&format!("first install {} on each reading node with `vatra node key add`", file.display()));
+    }
+    print::hint(&format!("on the node, run: vatra node accept {} --dir DIR", args.out.display()));
+    Ok(Exit::Success)
+}
+
+/// Lists what signing `request` does. Names a revoked node only from a certificate that the root key has signed.
+fn describe(
+    request: &SigningRequest,
+    certificate: Option<&SignedCertificate>,
+    keys: &MemberKeys,
+) -> anyhow::Result<Vec<String>> {
+    let mut effects = Vec::new();
+    if let Some(NodeCertificate { node, site, key, .. }) = certificate.map(SignedCertificate::certificate) {
+        effects.push(format!("certifies key {key} as node {node} in site {site}; its holder can publish as the member"));
+    }
+    if let Some(draft) = &request.revoke {
+        let revocation = draft.to_charter();
+        let mut certificates = draft.certificates.iter().filter_map(|text| decode_certificate(text).ok());
+        let own = certificates.find(|it| it.certificate().key == revocation.key && it.verify(&keys.public.root).is_ok());
+        let node = own.map_or("AN UNVERIFIED NODE".to_owned(), |signed| format!("node {}", signed.certificate().node));
+        let (logs, statements) = (revocation.cut.logs.len(), revocation.cut.statements.len());
+        effects.push(format!(
+            "permanently revokes key {} of {node}; it keeps entries in {logs} logs and {statements} erasures or \
+             checkpoints, and retracts everything else",
+            revocation.key
+        ));
+    }
+    if request.rekey {
+        effects.push("replaces the member's sealing key with a new one, written to the key directory".to_owned());
+    }
+    ensure!(!effects.is_empty(), "the request is empty");
+    Ok(effects)
+}
+
+pub(super) fn accept(args: &AcceptArgs, target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
+    let (dir, response) = (target.directory()?, SigningResponse::read(&args.signed)?);
+    let EncodedCharter(charter) = &response.signed_charter;
+    let Some(certificate) = &response.certificate else {
+        let is_changed = install_charter(dir, charter)?;
+        let summary = if is_changed { "applied the signed change" } else { "the node already has this change" };
+        out.json_or_line(&json!({"changed": is_changed}), summary)?;
+        return reload::apply(target);
+    };
+    let certificate = decode_certificate(certificate).map_err(anyhow::Error::msg).context("certificate")?;
+    let pending = || anyhow::Ok((SigningRequest::read(&dir.join(PENDING_REQUEST))?, Key::load(&dir.join(PENDING_KEY), KeyKind::Node)?));
+    let (request, key) = pending().with_context(|| format!("no request is waiting for a certificate in {}", dir.display()))?;
+    let (certified, wanted) = (certificate.certificate().clone(), request.certify.as_ref().context("invalid request")?);
+    ensure!(
+        (certified.member, &certified.node, certified.key.0) == (request.member, &wanted.node, key.public())
+            && wanted.site.as_ref().is_none_or(|site| *site == certified.site)
+            && charter.founding_hash() == request.charter.0.founding_hash(),
+        "{} is not the response to the latest request of this node",
+        args.signed.display()
+    );
+    request.charter.0.admit(&certificate).context("the member's root key has not signed the certificate")?;
+    match wanted.new {
+        Some(new) => create_node(dir, new, &key, &certificate, &request.charter.0, &response.sibling)?,
+        None => rotate_key(dir, &request, &key, &certificate, charter)?,
+    }
+    [PENDING_KEY, PENDING_REQUEST].iter().try_for_each(|name| fs::remove_file(dir.join(name)))?;
+    let NodeCertificate { member, site, node, key, .. } = certified;
+    let result = json!({"node": node, "member": member, "site": site, "key": key});
+    out.json_or_line(&result, &format!("node {node} of {member} in site {site} now has key {key}"))?;
+    print::hint(match wanted.new {
+        Some(NewNode { relay_only: false, .. }) => "install the sealing keys with `vatra node key add`, then start the node",
+        _ => "start the node, and make a new backup",
+    });
+    Ok(Exit::Success)
+}
+
+fn create_node(
+    dir: &Path,
+    NewNode { mesh, api, relay_only }: NewNode,
+    key: &Key,
+    certificate: &SignedCertificate,
+    charter: &Charter,
+    siblings: &[Sibling],
+) -> anyhow::Result<()> {
+    let NodeCertificate { site, node, .. } = certificate.certificate().clone();
+    let parse = |sibling: &Sibling| {
+        let certificate = decode_certificate(&sibling.certificate).map_err(anyhow::Error::msg)?;
+        anyhow::Ok(PeerAddition { certificate, address: sibling.address.as_deref().map(str::parse).transpose()?, dial: true })
+    };
+    let mut peers: Vec<PeerAddition> = siblings.iter().map(parse).collect::<anyhow::Result<_>>().context("sibling")?;
+    peers.retain(|peer| charter.admit(&peer.certificate).is_ok());
+    let (charter, purpose) = (Some(charter.encode()), key.purpose());
+    let plan = NodePlan { site, node, mesh, api, peers: PeerSource::Charter, charter, purpose, engine: EngineKind::Redb, relay_only };
+    plan.install(dir, key, certificate, input::now())?;
+    add_peers(dir, &peers)
+}
+
+fn rotate_key(
+    dir: &Path,
+    request: &SigningRequest,
+    key: &Key,
+    certificate: &SignedCertificate,
+    charter: &Charter,
+) -> anyhow::Result<()> {
+    let config = NodeConfig::load_unadmitted(dir).with_context(|| dir.join(CONFIG_FILE).display().to_string())?;
+    if config.key.public() == key.public() {
+        // An earlier run was interrupted after it had installed the key.
+        return Ok(());
+    }
+    let cut = maintenance::retire_key(&config, true)?;
+    if let Some(revocation) = request.revoke.as_ref().map(|draft| draft.to_charter()) {
+        ensure!(
+            cut == revocation.cut,
+            "the node has run since the request was written, and the revocation would retract its newer entries; \
+             destroy the signed file, and run `vatra node rotate-key --request` again"
+        );
+        let is_signed = charter.own_revocations().iter().any(|own| (own.revocation.key, &own.revocation.cut) == (revocation.key, &cut));
+        ensure!(is_signed, "the signed file does not contain the revocation that this node requested");
+        write_charter(dir, charter)?;
+    }
+    // A key that had to be revoked before its rotation may have been stolen.
+    let is_routine = request.revoke.is_some() && !config.charter.is_revoked(config.member, &NodeKey(config.key.public()));
+    install_key(dir, &config, key, certificate, is_routine)
+}

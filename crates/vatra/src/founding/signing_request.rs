@@ -1,0 +1,140 @@
+//! Signing requests and their responses: the files with which a node uses a root key on another machine (ADR 0089).
+//!
+//! Neither file contains a secret. A response consists of a certificate and a charter, which the node verifies against
+//! the root key, so the medium that carries it need not be trusted. The operator authenticates a request by comparing
+//! its fingerprint on both machines.
+
+use std::net::SocketAddr;
+use std::path::Path;
+
+use anyhow::Context;
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use vatra_model::charter::{CHARTER_BYTES_MAX, Charter};
+use vatra_model::{MemberCode, NodeKey};
+use vatra_node::config::FileKind;
+
+pub(crate) use super::draft_sections::DraftRevocation;
+use super::member::short_hash;
+use super::read_named;
+
+/// Maximum size of either file, in bytes.
+const BYTES_MAX: usize = 4 * CHARTER_BYTES_MAX;
+
+/// A request for signatures by a member's root key.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct SigningRequest {
+    pub(crate) member: MemberCode,
+    /// Whether to replace the member's sealing key.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) rekey: bool,
+    /// The requesting node's charter.
+    pub(crate) charter: EncodedCharter,
+    /// A node key to certify.
+    pub(crate) certify: Option<NodeToCertify>,
+    /// A node key to revoke.
+    pub(crate) revoke: Option<DraftRevocation>,
+}
+
+/// The subject of a requested certificate.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct NodeToCertify {
+    pub(crate) node: String,
+    /// The site, or `None` for that of the member's other nodes.
+    pub(crate) site: Option<String>,
+    pub(crate) key: NodeKey,
+    /// The settings of a new node. `None` in a key rotation.
+    pub(crate) new: Option<NewNode>,
+}
+
+/// The settings with which a node is created once it has its certificate.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct NewNode {
+    pub(crate) mesh: SocketAddr,
+    pub(crate) api: SocketAddr,
+    pub(crate) relay_only: bool,
+}
+
+/// The signatures for a [`SigningRequest`].
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct SigningResponse {
+    /// The requested certificate, in base64.
+    pub(crate) certificate: Option<String>,
+    /// The charter of the request, with the revocation or the new sealing key.
+    pub(crate) signed_charter: EncodedCharter,
+    /// The other nodes of a new node's site.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) sibling: Vec<Sibling>,
+}
+
+/// A node that a new node of the same site should link with.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Sibling {
+    pub(crate) certificate: String,
+    pub(crate) address: Option<String>,
+}
+
+/// A verified charter, written in base64.
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub(crate) struct EncodedCharter(pub(crate) Charter);
+
+impl TryFrom<String> for EncodedCharter {
+    type Error = anyhow::Error;
+
+    fn try_from(text: String) -> anyhow::Result<EncodedCharter> {
+        Ok(EncodedCharter(Charter::decode(&BASE64_STANDARD.decode(text)?)?))
+    }
+}
+
+impl From<EncodedCharter> for String {
+    fn from(EncodedCharter(charter): EncodedCharter) -> String {
+        BASE64_STANDARD.encode(charter.encode())
+    }
+}
+
+impl SigningRequest {
+    pub(crate) fn new(member: MemberCode, charter: Charter) -> SigningRequest {
+        SigningRequest { member, rekey: false, charter: EncodedCharter(charter), certify: None, revoke: None }
+    }
+
+    pub(crate) fn read(path: &Path) -> anyhow::Result<SigningRequest> {
+        read(path, "a signing request (written by a command with --request)")
+    }
+
+    pub(crate) fn to_text(&self) -> anyhow::Result<String> {
+        Ok(format!("# Signing request for `vatra member sign`. Contains no secrets.\n{}", toml::to_string(self)?))
+    }
+
+    /// Returns the fingerprint that the operator compares on both machines.
+    pub(crate) fn fingerprint(&self) -> anyhow::Result<String> {
+        Ok(short_hash(&self.to_text()?))
+    }
+}
+
+impl SigningResponse {
+    pub(crate) fn read(path: &Path) -> anyhow::Result<SigningResponse> {
+        read(path, "a signed request (written by `vatra member sign`)")
+    }
+
+    pub(crate) fn to_text(&self) -> anyhow::Result<String> {
+        Ok(format!("# Signed request for `vatra node accept`. Contains no secrets.\n{}", toml::to_string(self)?))
+    }
+}
+
+fn read<T: DeserializeOwned>(path: &Path, expected: &str) -> anyhow::Result<T> {
+    let bytes = read_named(path, BYTES_MAX).with_context(|| path.display().to_string())?;
+    // The parser's full message quotes the file, which may be a key if the operator has confused the files.
+    let parsed = toml::from_slice(&bytes).map_err(|error: toml::de::Error| match FileKind::detect(&bytes) {
+        Some(_) => anyhow::anyhow!("it is another kind of file"),
+        None => anyhow::anyhow!("{}", error.message()),
+    });
+    parsed.with_context(|| format!("{} is not {expected}", path.display()))
+}
