@@ -284,7 +284,11 @@ routes! {
     DELETE "/api/v1/sources/{name}" OPERATE RemoveSource { name: SourceName } -> SourceStatus => sources::remove;
 
     /// Start a poll now. The source is `pending` until the poll has ended
-    POST "/api/v1/sources/{name}/run" OPERATE RunSource { name: SourceName } -> SourceStatus => sources::run;
+    POST "/api/v1/sources/{name}/run" OPERATE RunSource {
+        name: SourceName,
+        /// Resume the source if it is paused after a restore or revocation. Requires an admin token, which becomes its creator
+        approve: bool,
+    } -> SourceStatus => sources::run;
 
     /// List the submissions in the inbox
     GET "/api/v1/inbox" WRITE ListSubmissions {} -> Submissions => submissions::list;
@@ -435,7 +439,7 @@ mod tests {
             let is_allowed_for_subscribers = matches!(
                 operation,
                 Operation::OfferLogin
- | Operation::SignOut
+                    | Operation::SignOut
                     | Operation::AcknowledgeStream
                     | Operation::LookUpIndicators
                     | Operation::ExtractIndicators

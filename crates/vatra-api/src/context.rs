@@ -116,7 +116,8 @@ impl<S: Service> Api<S> {
     #[must_use]
     pub fn new(service: S, hub: Hub, config: ApiConfig, metrics: ApiMetrics, registry: Arc<Registry>) -> Api<S> {
         let saved = config.access_file.as_deref().map(AccessState::read).transpose();
-        let saved = saved.inspect_err(|error| tracing::warn!(%error, "failed to read the sessions; users must sign in again"));
+        let saved =
+            saved.inspect_err(|error| tracing::warn!(%error, "failed to read the sessions; users must sign in again"));
         let (access, origins) = (config.access, config.origins);
         let config = ApiConfig { access: AccessConfig::default(), origins: Vec::new(), ..config };
         let rate = Rate {

@@ -24,7 +24,6 @@ pub use tombstone::Tombstone;
 use crate::audience::Audience;
 use crate::ids::{ChangeId, Incarnation, LogId, MemberCode, NodeKey, RecordId, digest16};
 use crate::limits::CHANGE_BYTES_MAX;
-use crate::limits::CHANGE_BYTES_MAX;
 use crate::schema::check;
 use crate::time::{Hlc, WALL_MS_MAX, WallMs};
 

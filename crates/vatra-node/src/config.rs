@@ -305,7 +305,8 @@ impl NodeConfig {
     /// Loads an extracted backup, in which the key and the charter have their default names.
     pub(crate) fn load_archived(dir: &Path) -> anyhow::Result<NodeConfig> {
         let file = ConfigFile::read(dir)?;
-        let identity = file::Identity { key_file: KEY_FILE.into(), charter_file: CHARTER_FILE.into(), ..file.identity()? };
+        let identity =
+            file::Identity { key_file: KEY_FILE.into(), charter_file: CHARTER_FILE.into(), ..file.identity()? };
         NodeConfig::from_file(dir, &file, identity)
     }
 

@@ -140,6 +140,7 @@ async fn serve(
     };
     crate::maintenance::remove_snapshots(&config);
     node.shared.serials.wait_for_first_block().await;
+    ledger_file::apply_restored_revocations(&config.dir, &node.shared.site).await;
     // Subscribe before reading, so that no revocation is missed.
     let revocations = node.shared.site.token_revocations();
     config.api.apply_revocations(node.shared.site.read(|state| state.revoked_tokens.clone()));

@@ -394,7 +394,7 @@ impl MaintenanceService for NodeService {
         response.await.unwrap_or_else(|_| Err(shutdown_error()))
     }
 
-    async fn revoke_token(&self, name: String) -> Result<WallMs, ServiceError> {
+    async fn revoke_token(&self, name: String) -> Result<vatra_model::WallMs, ServiceError> {
         self.revoke_for_site(name).await
     }
 

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use vatra_model::charter::{SealingPublicKey, Charter, CharterEpoch, CharterMember, MemberRole, SignedEpoch};
+use vatra_model::charter::{Charter, CharterEpoch, CharterMember, MemberRole, SealingPublicKey, SignedEpoch};
 use vatra_model::{MemberCode, RootKey, WallMs};
 
 use crate::config::directory::{NodePlan, PeerAddition, add_peers, create_private_dir, mark_new_member};
@@ -55,7 +55,8 @@ pub(crate) fn lab(lab: &Path, members: &[&str], first_port: u16, peers: PeerSour
     let charter = Charter::from_first_epoch(signed).expect("all members have signed").encode();
     let dirs: Vec<PathBuf> = names.iter().map(|name| lab.join(format!("{name}-1"))).collect();
     let node = |index: usize| {
-        let plan = NodePlan { relay_only: false,
+        let plan = NodePlan {
+            relay_only: false,
             site: names[index].clone(),
             node: format!("{}-1", names[index]),
             mesh: address(2 * index),

@@ -7,7 +7,9 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use vatra_model::certificate::{NodeCertificate, SignedCertificate};
 use vatra_model::change::{Create, Edit, IdSource, RecordKind, Seen, Source};
-use vatra_model::charter::{SealingPublicKey, Charter, CharterEpoch, CharterMember, MemberRole, Revocation, SignedEpoch};
+use vatra_model::charter::{
+    Charter, CharterEpoch, CharterMember, MemberRole, Revocation, SealingPublicKey, SignedEpoch,
+};
 use vatra_model::view::{AlertView, View};
 use vatra_model::wire::LogDescriptor;
 use vatra_model::{

@@ -136,7 +136,7 @@ pub use broadcast::UNSOLICITED;
 pub use gossip::Cost;
 pub use input::{Batch, Effect, Event, IncarnationReason, Input, Now, Reject, RestoredLog};
 pub use link::{ReceivedDescriptors, ReceivedEntries, SentDescriptors};
-pub use log::{AheadRow, CheckedFork, LogRow, OriginUsage, QuotaExceeded, publication_bytes};
+pub use log::{AheadRow, CheckedFork, LogRow, OriginUsage, QuotaExceeded};
 pub use publish::{BATCH_ENTRY_BYTES_MAX, FLASH_ENTRY_BYTES_MAX, FLASH_ENTRY_CHANGES_MAX};
 pub use replica::{Replica, ReplicaConfig, Restored};
 pub use rng::SeededRng;

@@ -24,7 +24,7 @@ use crate::trust::CheckedLog;
 pub(crate) use append::InsertOutcome;
 pub use fork::CheckedFork;
 pub(crate) use fork::Fork;
-pub use quota::{OriginUsage, QuotaExceeded, publication_bytes};
+pub use quota::{OriginUsage, QuotaExceeded};
 
 /// The persistent metadata of a log.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use vatra_model::change::LogOpen;
 use vatra_model::charter::MemberRole;
+use vatra_model::charter::charged_bytes;
 use vatra_model::limits::{CHANGE_BYTES_MAX, ENTRY_CHANGES_MAX};
 use vatra_model::{Change, Class, KeyRef, LogId, MonoMs, Seq};
 use vatra_seal::{ContentKey, PLAIN_BYTES_MAX, Readers};
@@ -110,9 +111,24 @@ impl Replica {
             return effects.push(Effect::Published { token, log: self.own_log(), locations: Vec::new() });
         }
         let class = readers.as_ref().map_or(class, |readers| lane(class, readers));
-        let bytes = crate::publication_bytes(&changes, readers.is_some());
+        let bytes = self.publication_bytes(&changes, readers.as_deref());
         self.writes.outbox.charged_bytes = self.writes.outbox.charged_bytes() + bytes;
         self.writes.outbox.waiting.push(PendingPublication { token, class, readers, changes });
+    }
+
+    /// Returns an upper bound of the bytes that a publication of `changes` uses of the quota. This includes the key
+    /// announcement for `readers`, unless it has been signed or an earlier waiting publication needs it too.
+    #[must_use]
+    pub fn publication_bytes(&self, changes: &[Vec<u8>], readers: Option<&Readers>) -> u64 {
+        let is_new = |readers: &&Readers| {
+            self.identity.sealer.key_for(readers).is_none()
+                && !self.writes.outbox.waiting.iter().rev().any(|waiting| waiting.readers.as_deref() == Some(readers))
+        };
+        let announcement = readers.filter(is_new).map(|readers| charged_bytes(1, readers.announcement_bytes()));
+        // Sealing adds 32 bytes and pads the result to a power of two.
+        let sealed_len = |change: &Vec<u8>| (change.len() + 32).next_power_of_two().max(256);
+        let len = |change: &Vec<u8>| if readers.is_some() { sealed_len(change) } else { change.len() };
+        changes.iter().map(|change| charged_bytes(1, 4 + len(change))).chain(announcement).sum()
     }
 
     /// Sets the threads that seal large batches of local changes. By default, they are sealed on the calling thread.

@@ -18,7 +18,7 @@ use crate::readers::{READER_BYTES, Readers};
 
 const SUITE: u8 = 2;
 /// Size of one wrap: the HPKE `enc`, the encrypted content key and the authentication tag.
-const WRAP_BYTES: usize = ENC_BYTES + 32 + 16;
+pub(crate) const WRAP_BYTES: usize = ENC_BYTES + 32 + 16;
 /// Number of leading bytes of a sealing key's ID that identify it in a saved content key.
 const SAVED_TAG_BYTES: usize = 8;
 
@@ -138,7 +138,11 @@ impl ContentKey {
     /// Panics if the key was unwrapped or loaded, because it then has only the IDs of the readers' keys.
     #[must_use]
     pub fn announcement(&self) -> KeyAnnouncement {
-        assert_eq!(self.readers.public_keys.is_empty(), self.readers.keys().next().is_none(), "the key was not derived");
+        assert_eq!(
+            self.readers.public_keys.is_empty(),
+            self.readers.keys().next().is_none(),
+            "the key was not derived"
+        );
         self.try_announcement().expect("reader keys were validated when they were selected")
     }
 

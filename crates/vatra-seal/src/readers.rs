@@ -77,6 +77,12 @@ impl Readers {
         self.keys.len().next_power_of_two().max(4)
     }
 
+    /// Returns an upper bound of the size of the announcement of a content key for these readers, in bytes.
+    #[must_use]
+    pub fn announcement_bytes(&self) -> usize {
+        self.wrap_count() * (crate::content::WRAP_BYTES + SealingPublicKey::LEN + READER_BYTES) + 128
+    }
+
     pub(crate) fn encode(&self) -> Vec<u8> {
         self.audience
             .members()

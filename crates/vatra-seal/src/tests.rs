@@ -88,6 +88,9 @@ fn announcement_for_the_largest_audience_fits_one_entry() {
     let written = key(0, &Vec::from_iter(names.iter().map(String::as_str)));
     let announcement = written.announcement();
     assert_eq!(announcement.to_changes().len(), 3);
+    assert!(
+        written.readers().announcement_bytes().checked_sub(announcement.encode().len()).is_some_and(|spare| spare < 64)
+    );
     assert_eq!(unwrap("M63", &written, &announcement).unwrap().readers(), written.readers());
 }
 

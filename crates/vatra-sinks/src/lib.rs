@@ -55,5 +55,5 @@ mod webhook;
 pub use allowlist::{Destination, ParseDestinationError, check_destinations};
 pub use config::{SinkConfig, SinkKind};
 pub use connect::is_public;
-pub use tls::client_config;
 pub use delivery::{DEAD_LETTERS_MAX, Failure, Progress, Report, Sink, SinkStopReason};
+pub use tls::client_config;

@@ -374,12 +374,12 @@ impl Site {
         timeout(SAVE_TIMEOUT, self.shared.ledger.flushed()).await.unwrap_or(false)
     }
 
-    /// Revokes the tokens named `name` that were created up to `at`. Returns whether the revocation is durable.
+    /// Revokes the tokens of each name that were created up to its time. Returns whether the revocations are durable.
     ///
     /// Needs no quorum, like [`Site::set_quarantine_rule`].
-    pub async fn revoke_token(&self, name: String, at: vatra_model::WallMs) -> bool {
+    pub async fn revoke_tokens(&self, revoked: impl IntoIterator<Item = (String, vatra_model::WallMs)>) -> bool {
         let mut fragment = SiteState::default();
-        fragment.revoked_tokens.insert(name, at);
+        fragment.revoked_tokens.extend(revoked);
         self.shared.ledger.merge(&fragment);
         timeout(SAVE_TIMEOUT, self.shared.ledger.flushed()).await.unwrap_or(false)
     }

@@ -40,7 +40,7 @@ export function authorize(value, onRejected = () => {}) {
 
 /** @returns {Record<string, string>} */
 function authHeaders() {
-  if (token === COOKIE) return { 'Vatra-Session': '1' };
+  if (token === COOKIE) return { 'vatra-session': '1' };
   return token ? { Authorization: `Bearer ${token}` } : {};
 }
 

@@ -20,7 +20,18 @@ import { markPrintedPages } from './marking.js';
 import { openMesh } from './mesh.js';
 import { getPreference, setPreference } from './preferences.js';
 import { openRoster } from './roster.js';
-import { beginSso, expireSession, savedToken, signIn, signInWithCode, signInWithSso, signInWithToken, signOut, takeLoginCode, takeSsoResponse } from './session.js';
+import {
+  beginSso,
+  expireSession,
+  savedToken,
+  signIn,
+  signInWithCode,
+  signInWithSso,
+  signInWithToken,
+  signOut,
+  takeLoginCode,
+  takeSsoResponse,
+} from './session.js';
 import { renderStatusBar } from './status-bar.js';
 import { formatTime, now, pad } from './time.js';
 import { toast } from './toast.js';

@@ -49,7 +49,7 @@ export const MESSAGES = {
   'login.ssoRefused': 'The identity provider refused the sign-in ({error}).',
   'login.signOutFailed': 'The node did not respond, so your session may still be open.',
   'login.help':
-    'The token is stored in this tab only. Sign out before you leave. To sign in without a token, run {command}.',
+    'The browser does not store the token. Sign out before you leave. To sign in without a token, run {command}.',
   'login.invalidToken': 'Invalid token.',
   'login.invalidLink':
     'This sign-in link has expired or was already used. Run “vatra console” again, or enter a token.',

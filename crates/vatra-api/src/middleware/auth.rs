@@ -167,7 +167,8 @@ pub fn is_valid_name(name: &str) -> bool {
 /// Returns 256 random bits in hexadecimal.
 pub(crate) fn random_secret() -> Result<String, Problem> {
     let mut random = [0; 32];
-    getrandom::fill(&mut random).map_err(|error| Problem::fault(format!("failed to generate random bytes: {error}")))?;
+    getrandom::fill(&mut random)
+        .map_err(|error| Problem::fault(format!("failed to generate random bytes: {error}")))?;
     Ok(hex::encode(random))
 }
 
@@ -192,8 +193,10 @@ impl State {
 
     /// Returns the last use of each configured token and open session. The use of a session is also a use of its token.
     fn last_used(&self) -> BTreeMap<String, WallMs> {
-        let hashes = self.config.tokens.iter().map(|token| hex::encode(token.sha256)).chain(self.sessions.keys().cloned());
-        let mut times = BTreeMap::from_iter(hashes.filter_map(|hash| Some((hash.clone(), *self.last_used.get(&hash)?))));
+        let hashes =
+            self.config.tokens.iter().map(|token| hex::encode(token.sha256)).chain(self.sessions.keys().cloned());
+        let mut times =
+            BTreeMap::from_iter(hashes.filter_map(|hash| Some((hash.clone(), *self.last_used.get(&hash)?))));
         for (sha256, entry) in &self.entries {
             let (hash, at) = (hex::encode(sha256), WallMs(entry.last_used.load(Ordering::Relaxed)));
             let parent = match self.sessions.get(&hash).map(|session| &session.credential) {
@@ -252,7 +255,8 @@ impl Authenticator {
         let (secret, created) = (random_secret()?, wall());
         let sha256: [u8; 32] = Sha256::digest(&secret).into();
         self.update(created, |state| {
-            let session = Session { name: name.to_owned(), created, expires: created.plus(state.config.session_ms), credential };
+            let session =
+                Session { name: name.to_owned(), created, expires: created.plus(state.config.session_ms), credential };
             if session.to_token(sha256, &state.config).is_some() {
                 sessions::evict(&mut state.sessions);
                 state.sessions.insert(hex::encode(sha256), session);

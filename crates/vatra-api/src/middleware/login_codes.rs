@@ -29,11 +29,7 @@ impl LoginCodes {
         if pending.len() >= CODES_MAX {
             pending.remove(0);
         }
-        pending.push(PendingLogin {
-            sha256: Sha256::digest(code).into(),
-            token,
-            expires_at: now + CODE_TTL,
-        });
+        pending.push(PendingLogin { sha256: Sha256::digest(code).into(), token, expires_at: now + CODE_TTL });
     }
 
     pub(crate) fn redeem(&self, code: &str, now: Instant) -> Option<Requester> {

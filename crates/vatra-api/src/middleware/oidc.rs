@@ -140,7 +140,8 @@ pub(crate) struct Person {
     pub(crate) groups: Vec<String>,
 }
 
-type Client = CoreClient<EndpointSet, EndpointNotSet, EndpointNotSet, EndpointNotSet, EndpointMaybeSet, EndpointMaybeSet>;
+type Client =
+    CoreClient<EndpointSet, EndpointNotSet, EndpointNotSet, EndpointNotSet, EndpointMaybeSet, EndpointMaybeSet>;
 type Discovered = Result<Arc<(Client, reqwest::Client)>, SignInError>;
 
 /// Claims other than the standard ones.
@@ -161,7 +162,11 @@ impl Provider {
     }
 
     /// Returns the URL at which the browser that holds `secret` signs in.
-    pub(crate) async fn authorization_url(&self, config: &Arc<OidcConfig>, secret: &str) -> Result<String, SignInError> {
+    pub(crate) async fn authorization_url(
+        &self,
+        config: &Arc<OidcConfig>,
+        secret: &str,
+    ) -> Result<String, SignInError> {
         let (state, nonce) = (CsrfToken::new(derive(secret, "state")), Nonce::new(derive(secret, "nonce")));
         let verifier = PkceCodeVerifier::new(derive(secret, "verifier"));
         let discovered = self.discover(config).await?;
@@ -229,7 +234,8 @@ impl Provider {
 /// Fetches the provider's metadata and signing keys (OpenID Connect Discovery 1.0).
 async fn discover(config: &Arc<OidcConfig>) -> Discovered {
     let settings = config.clone();
-    let http = tokio::task::spawn_blocking(move || http_client(&settings)).await.map_err(|error| unavailable(&error))?;
+    let http =
+        tokio::task::spawn_blocking(move || http_client(&settings)).await.map_err(|error| unavailable(&error))?;
     let http = http.map_err(|error| unavailable(&*error))?;
     let issuer = IssuerUrl::new(config.issuer.clone()).map_err(|error| unavailable(&error))?;
     let redirect = RedirectUrl::new(config.redirect_url.clone()).map_err(|error| unavailable(&error))?;
@@ -298,7 +304,8 @@ mod tests {
 
     #[test]
     fn claims_are_found_by_name_or_path_in_the_first_source_that_has_them() {
-        let sources = [json!({"a.example/roles": 1, "realm": {"roles": 2}}), json!({"groups": 3, "a.example/roles": 4})];
+        let sources =
+            [json!({"a.example/roles": 1, "realm": {"roles": 2}}), json!({"groups": 3, "a.example/roles": 4})];
         let found = ["a.example/roles", "realm.roles", "groups", "realm.groups"].map(|name| claim(&sources, name));
         assert_eq!(found, [Some(&json!(1)), Some(&json!(2)), Some(&json!(3)), None]);
     }

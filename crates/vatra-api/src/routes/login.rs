@@ -84,7 +84,8 @@ pub(crate) async fn complete_sso<S: Service>(
     };
     let name = format!("{SSO_PREFIX}{}", person.name);
     if !is_valid_name(&name) {
-        let detail = format!("the name from the identity provider is not printable or exceeds {NAME_CHARS_MAX} characters");
+        let detail =
+            format!("the name from the identity provider is not printable or exceeds {NAME_CHARS_MAX} characters");
         let detail = format!("{detail}; ask an administrator to change api.oidc.name_claim");
         return Err(fail(call, Operation::CompleteSso, SignInError::Rejected { reason: "invalid name", detail }).await);
     }

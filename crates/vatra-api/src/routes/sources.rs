@@ -22,8 +22,12 @@ pub(crate) async fn put<S: Service>(call: Call<S>, PutSource { name, body }: Put
     Ok(Reply::json(&call.service().put_source(&call.caller, name, body).await?))
 }
 
-pub(crate) async fn run<S: Service>(call: Call<S>, RunSource { name }: RunSource) -> Handled<SourceStatus> {
-    Ok(Reply::json(&redact_for(&call.caller, call.service().run_source(name.checked()?).await?)))
+pub(crate) async fn run<S: Service>(call: Call<S>, RunSource { name, approve }: RunSource) -> Handled<SourceStatus> {
+    if approve {
+        call.caller.check_role(vatra_api_types::Role::Admin)?;
+    }
+    let approver = approve.then_some(&call.caller);
+    Ok(Reply::json(&redact_for(&call.caller, call.service().run_source(name.checked()?, approver).await?)))
 }
 
 pub(crate) async fn remove<S: Service>(call: Call<S>, RemoveSource { name }: RemoveSource) -> Handled<SourceStatus> {

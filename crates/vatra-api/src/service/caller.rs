@@ -37,7 +37,17 @@ impl Caller {
     /// Creates an identity that is not tied to a token, for tests and unauthenticated routes.
     #[must_use]
     pub fn new(name: &str, role: Role, clearance: Tlp) -> Caller {
-        Caller { name: name.into(), role, clearance, may_address: None, exercises: false, operations: None, is_session: false, token: None, source: None }
+        Caller {
+            name: name.into(),
+            role,
+            clearance,
+            may_address: None,
+            exercises: false,
+            operations: None,
+            is_session: false,
+            token: None,
+            source: None,
+        }
     }
 
     /// Creates the identity under which the node imports the items of the source `name`.
@@ -87,7 +97,8 @@ impl Caller {
         if self.operations.is_none_or(|allowed| allowed.contains(&operation)) {
             return Ok(());
         }
-        let detail = format!("no API token for this node: token {:?} is only for health checks and maintenance", self.name);
+        let detail =
+            format!("no API token for this node: token {:?} is only for health checks and maintenance", self.name);
         Err(Problem::forbidden(detail).with_remedy("set VATRA_TOKEN, or create a token with `vatra token add`"))
     }
 

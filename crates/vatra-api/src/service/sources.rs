@@ -18,7 +18,13 @@ pub trait SourceService {
     ) -> impl Future<Output = Result<SourceStatus, ServiceError>> + Send;
 
     /// Requests an immediate poll, without waiting for it.
-    fn run_source(&self, name: String) -> impl Future<Output = Result<SourceStatus, ServiceError>> + Send;
+    ///
+    /// If the source waits for approval, `approver` approves it and becomes its creator.
+    fn run_source(
+        &self,
+        name: String,
+        approver: Option<&Caller>,
+    ) -> impl Future<Output = Result<SourceStatus, ServiceError>> + Send;
 
     /// Removes a source and returns its last status. Its alerts are kept.
     fn remove_source(&self, name: String) -> impl Future<Output = Result<SourceStatus, ServiceError>> + Send;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use sha2::{Digest, Sha256};
 use vatra_bundle::{BundleItem, BundleReader, BundleWriter, LogRange, Manifest, ReadError, ReadLimits, WriteSummary};
 use vatra_model::certificate::{NodeCertificate, SignedCertificate};
-use vatra_model::charter::{SealingPublicKey, Charter, CharterEpoch, CharterMember, MemberRole, SignedEpoch};
+use vatra_model::charter::{Charter, CharterEpoch, CharterMember, MemberRole, SealingPublicKey, SignedEpoch};
 use vatra_model::wire::LogDescriptor;
 use vatra_model::{
     CheckedEntry, Class, Entry, EntryDraft, EntryHash, Hlc, Incarnation, LogId, Realm, Secret, Seq, WallMs,

@@ -310,18 +310,27 @@ fn newest_sealing_key_applies_until_root_key_is_replaced() {
         charter.rekey(lt, SealingPublicKey::new([key; _]), &root(2), WallMs(key.into())).unwrap();
         charter
     });
-    assert_eq!(base.clone().rekey(lt, SealingPublicKey::new([9; _]), &root(1), WallMs(9)), Err(CharterError::Rekey { member: lt }));
+    assert_eq!(
+        base.clone().rekey(lt, SealingPublicKey::new([9; _]), &root(1), WallMs(9)),
+        Err(CharterError::Rekey { member: lt })
+    );
     let mut both = older.merged(&newer.encode()).unwrap().charter.unwrap();
     assert_eq!(newer.merged(&older.encode()).unwrap().charter.as_ref(), Some(&both));
 
     // An epoch drafted before the rotation does not reinstate the old key.
     let groups = [("solo".to_owned(), vec![lt].try_into().unwrap())].into();
     both.extend(signed(CharterEpoch { epoch: 2, previous: both.hash(), groups, ..founding() }, &[1, 3])).unwrap();
-    assert_eq!((both.sealing_key(lt), Charter::decode(&both.encode())), (Some(SealingPublicKey::new([8; _]).id()), Ok(both.clone())));
+    assert_eq!(
+        (both.sealing_key(lt), Charter::decode(&both.encode())),
+        (Some(SealingPublicKey::new([8; _]).id()), Ok(both.clone()))
+    );
 
     let mut third = CharterEpoch { epoch: 3, previous: both.hash(), ..founding() };
     third.members[0] = member("LT", 5, MemberRole::Member);
     third.cuts = vec![empty_cut("LT")];
     both.extend(signed(third, &[1, 3])).unwrap();
-    assert_eq!((both.sealing_key(lt), both.merged(&newer.encode()).unwrap().charter), (Some(SealingPublicKey::new([5; _]).id()), None));
+    assert_eq!(
+        (both.sealing_key(lt), both.merged(&newer.encode()).unwrap().charter),
+        (Some(SealingPublicKey::new([5; _]).id()), None)
+    );
 }

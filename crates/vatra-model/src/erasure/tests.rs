@@ -3,8 +3,9 @@ use std::collections::BTreeSet;
 use proptest::prelude::*;
 
 use super::*;
-use crate::charter::{SealingPublicKey, 
-    Charter, CharterEpoch, CharterMember, MemberRole, OwnRevocation, Retention, Revocation, SignedEpoch, Writer,
+use crate::charter::{
+    Charter, CharterEpoch, CharterMember, MemberRole, OwnRevocation, Retention, Revocation, SealingPublicKey,
+    SignedEpoch, Writer,
 };
 use crate::entry::EntryDraft;
 use crate::{Class, Hlc, NodeKey, Realm};
@@ -23,8 +24,14 @@ fn ua() -> MemberCode {
 fn charter(epochs: u64) -> Charter {
     let signed = |epoch: u64, previous| {
         let (name, root) = ("CERT".to_owned(), secret(0).root_key());
-        let member =
-            CharterMember { code: ua(), name, role: MemberRole::Member, root, sealing: SealingPublicKey::new([1; _]), addresses: vec![] };
+        let member = CharterMember {
+            code: ua(),
+            name,
+            role: MemberRole::Member,
+            root,
+            sealing: SealingPublicKey::new([1; _]),
+            addresses: vec![],
+        };
         let epoch = CharterEpoch {
             epoch,
             previous,

@@ -1,5 +1,7 @@
 //! The age keys of backups (<https://age-encryption.org/v1>): those derived from the node's keys, and the operator's.
 
+#![expect(deprecated, reason = "the age in Debian 12 and 13 creates only classic keys")]
+
 use std::path::Path;
 
 use age::{Identity, Recipient, pq, x25519};
@@ -33,7 +35,9 @@ impl BackupRecipients {
             (BackupRecipients::PostQuantum(list), _, Ok(first)) if list.is_empty() => {
                 *self = BackupRecipients::Classic(vec![first]);
             }
-            (_, Err(_), Err(_)) => return Err("expected a public key that starts with age1, as `age-keygen` prints it"),
+            (_, Err(_), Err(_)) => {
+                return Err("expected a public key that starts with age1, as `age-keygen` prints it");
+            }
             _ => return Err("post-quantum recipients (age1pq1) cannot be combined with other recipients"),
         }
         Ok(())

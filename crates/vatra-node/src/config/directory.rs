@@ -159,15 +159,15 @@ pub fn install_key(
     let file = ConfigFile::read(dir)?;
     // Use a new file name, so that one atomic write of `node.toml` switches both the key and the certificate.
     let name = format!("node-{}.key", certificate.certificate().serial);
-    replace_file(&dir.join(&name), key.to_text(KeyKind::Node, None)?.as_bytes()).with_context(|| dir.display().to_string())?;
+    replace_file(&dir.join(&name), key.to_text(KeyKind::Node, None)?.as_bytes())
+        .with_context(|| dir.display().to_string())?;
     if is_routine {
         super::retired_keys::add(dir, &config.key).with_context(|| dir.display().to_string())?;
     }
     let text = file.with_key(&BASE64_STANDARD.encode(certificate.encode()), &name);
     replace_file(&dir.join(CONFIG_FILE), text.as_bytes()).with_context(|| dir.display().to_string())?;
     let old = dir.join(file.identity()?.key_file);
-    fs::remove_file(&old)
-        .with_context(|| format!("failed to delete the old key {}; delete it manually", old.display()))
+    fs::remove_file(&old).with_context(|| format!("failed to delete the old key {}; delete it manually", old.display()))
 }
 
 /// Generates a random 256-bit API token, encoded as URL-safe base64.

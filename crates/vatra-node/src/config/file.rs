@@ -159,10 +159,15 @@ impl ConfigFile {
         }
         let origins = api.origins.iter().map(|origin| self.origin(origin));
         let tls = api.tls.as_ref().map(|tls| self.tls(dir, tls)).transpose()?;
-        Ok(ApiConfig { listen, tls, tokens: self.tokens()?, origins: origins.collect::<Result<_, _>>()?,
+        Ok(ApiConfig {
+            listen,
+            tls,
+            tokens: self.tokens()?,
+            origins: origins.collect::<Result<_, _>>()?,
             oidc: api.oidc.as_ref().map(|raw| super::oidc::read(&self.source, raw, dir).map(Arc::new)).transpose()?,
             session_hours: self.number("api.session_hours", api.session_hours.as_ref(), schema::SESSION_HOURS)?,
-            revoked: Default::default(), })
+            revoked: Default::default(),
+        })
     }
 
     /// Returns the tokens defined in `[[api.token]]` tables.
@@ -349,7 +354,10 @@ impl ConfigFile {
     /// Returns the paths of all certificate and key files for TLS, as they are written in the file.
     pub(crate) fn tls_files(&self) -> impl Iterator<Item = &Path> {
         let (api, mesh) = (&self.raw.api, &self.raw.mesh);
-        let of_api = api.tls.iter().flat_map(|tls| [&tls.certificate_file, &tls.key_file].into_iter().chain(&tls.client_ca_file));
+        let of_api = api
+            .tls
+            .iter()
+            .flat_map(|tls| [&tls.certificate_file, &tls.key_file].into_iter().chain(&tls.client_ca_file));
         let of_mesh = mesh.tls.iter().flat_map(|tls| [&tls.certificate_file, &tls.key_file]).chain(&mesh.ca_file);
         of_api.map(Spanned::get_ref).chain(of_mesh).chain(api.oidc.iter().flat_map(|oidc| &oidc.ca_file)).map(Path::new)
     }

@@ -16,7 +16,9 @@ use super::tokens::read_permissions;
 pub(super) fn read(source: &Source, raw: &RawOidc, dir: &Path) -> Result<OidcConfig, ConfigError> {
     let url = |key: &str, raw: &Spanned<String>| match raw.get_ref() {
         url if OidcConfig::is_secure_url(url) && !url.contains(['?', '#']) => Ok(url.clone()),
-        _ => Err(source.error(key, raw, "expected an https:// URL without a query (http:// only on a loopback address)")),
+        _ => {
+            Err(source.error(key, raw, "expected an https:// URL without a query (http:// only on a loopback address)"))
+        }
     };
     let redirect_url = url("api.oidc.redirect_url", &raw.redirect_url)?;
     if !redirect_url.ends_with('/') {

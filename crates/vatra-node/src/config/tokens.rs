@@ -6,8 +6,8 @@ use std::path::Path;
 use serde::Deserialize;
 use toml::Spanned;
 use vatra_api::{NAME_CHARS_MAX, SSO_PREFIX, is_valid_name};
-use vatra_model::{MemberCode, WallMs};
 use vatra_model::schema::enums::Tlp;
+use vatra_model::{MemberCode, WallMs};
 
 use super::error::ConfigError;
 use super::schema::RawToken;
@@ -132,8 +132,18 @@ fn read_token(source: &Source, raw: &RawToken) -> Result<TokenConfig, ConfigErro
         let invalid = |raw| source.error(key, raw, "expected a time such as \"2027-06-30T00:00:00Z\"");
         raw.map(|raw| WallMs::parse(raw.get_ref()).ok_or_else(|| invalid(raw))).transpose()
     };
-    let (created, expires) = (time("api.token.created", raw.created.as_ref())?, time("api.token.expires", raw.expires.as_ref())?);
-    Ok(TokenConfig { name, sha256, role, tlp, may_address: raw.may_address.clone(), exercises: raw.exercises, created, expires })
+    let (created, expires) =
+        (time("api.token.created", raw.created.as_ref())?, time("api.token.expires", raw.expires.as_ref())?);
+    Ok(TokenConfig {
+        name,
+        sha256,
+        role,
+        tlp,
+        may_address: raw.may_address.clone(),
+        exercises: raw.exercises,
+        created,
+        expires,
+    })
 }
 
 /// Validates the keys `role` and `tlp` of the table `table`.

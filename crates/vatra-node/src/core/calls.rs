@@ -297,7 +297,7 @@ impl NodeCore {
                 .into_iter()
                 .map(|change| self.encode_with_time(now, change, token_name.as_deref()))
                 .collect::<Result<_, _>>()?;
-            bytes += vatra_replica::publication_bytes(&changes, readers.is_some());
+            bytes += self.replica.publication_bytes(&changes, readers.as_deref());
             checked.push((is_secondary, class, readers, changes, kept));
         }
         self.replica.check_local_quota(tier, bytes).map_err(LocalError::QuotaExceeded)?;

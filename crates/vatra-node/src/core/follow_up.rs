@@ -8,7 +8,7 @@ use vatra_model::schema::enums::AlertStatus;
 use vatra_model::{Change, Class, MonoMs};
 use vatra_projection::follow_up::{self, FollowUp};
 use vatra_projection::projector::ProjectedChunk;
-use vatra_replica::{Input, Now, publication_bytes};
+use vatra_replica::{Input, Now};
 use vatra_store::Commit;
 
 use super::erasure::STEP_INTERVAL_MS;
@@ -132,10 +132,10 @@ impl NodeCore {
         let changes = changes.into_iter().map(|change| self.encode_with_time(now, change, None));
         let changes = changes.collect::<Result<Vec<_>, _>>()?;
         let queued = self.queued_inputs.iter().map(|input| match input {
-            Input::Publish { readers, changes, .. } => publication_bytes(changes, readers.is_some()),
+            Input::Publish { readers, changes, .. } => self.replica.publication_bytes(changes, readers.as_deref()),
             _ => 0,
         });
-        let bytes = queued.sum::<u64>() + publication_bytes(&changes, readers.is_some());
+        let bytes = queued.sum::<u64>() + self.replica.publication_bytes(&changes, readers.as_deref());
         self.replica.check_local_quota(QuotaTier::Receive, bytes).map_err(LocalError::QuotaExceeded)?;
         // Token 0 never matches a client's publication, because those start at 1.
         Ok(Some(Input::Publish { token: 0, readers, class, changes }))

@@ -13,8 +13,8 @@ pub(super) fn check_site_state(facts: &Facts, findings: &mut Findings) {
     if let Some(at) = facts.site_state_lost_at.filter(|at| facts.at.0.saturating_sub(at.0) < LOSS_NOTE_MS) {
         let is_recent = facts.at.0.saturating_sub(at.0) < LOSS_WARNING_MS;
         let severity = if is_recent { IssueSeverity::Warning } else { IssueSeverity::Note };
-        let message = "this site lost its state with a disk; any sinks, subscriptions and claims that are no longer listed are gone";
-        let remedy = "compare `vatra sink list` with your records, and add the missing sinks with `vatra sink add`";
+        let message = "this site lost its state with a disk; any sinks, subscriptions and claims that are no longer listed are gone, and revoked tokens may be valid again";
+        let remedy = "compare `vatra sink list` with your records, and add the missing sinks with `vatra sink add`; review `vatra token list`";
         findings.add(finding(severity, "site-state-lost", message, remedy).since(Some(at)));
     }
     if facts.defers_serials && !facts.is_in_grace_period() {

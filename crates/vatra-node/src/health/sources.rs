@@ -13,7 +13,7 @@ pub(super) fn check(sources: &[SourceStatus], findings: &mut Findings) {
             (Some(reason), _) => warn(
                 "source-paused",
                 format!("source {name}, which imports from {origin}, is paused: {reason}"),
-                format!("run `vatra source remove {name}`, or add it again with `vatra source add --replace`"),
+                format!("run `vatra source remove {name}`, or approve it with `vatra source run {name} --approve`"),
                 None,
             ),
             (None, Some(failure)) if *stalled => warn(

@@ -30,7 +30,9 @@ pub use self::repair::{RepairOutcome, StoreOwner, rebuild, repair};
 pub(crate) use self::repair::{check_space, earlier_repair};
 pub use self::restore::{BackupSource, restore_archive, verify_backup};
 use crate::config::directory::ensure_absent;
-use crate::config::{ADMIN_TOKEN_FILE, CHARTER_FILE, CONFIG_FILE, ConfigFile, KEY_FILE, NodeConfig, TOKENS_FILE, retired_keys};
+use crate::config::{
+    ADMIN_TOKEN_FILE, CHARTER_FILE, CONFIG_FILE, ConfigFile, KEY_FILE, NodeConfig, TOKENS_FILE, retired_keys,
+};
 use crate::core::boot::{self, restore_logs};
 use crate::privileges::as_owner;
 
@@ -78,8 +80,9 @@ pub(crate) fn write_snapshot(config: &NodeConfig, reader: &Reader) -> anyhow::Re
     filled.and_then(|()| Ok(fs::rename(&staged, &target)?)).and(remove_dir(&staged))
 }
 
-/// Removes the snapshots left by an interrupted backup.
+/// Removes the temporary copies left by an interrupted backup, verification or restore.
 pub(crate) fn remove_snapshots(config: &NodeConfig) {
+    restore::remove_staging(config);
     for path in ["snapshotting", SNAPSHOT].map(|name| sibling_path(&config.store.path, name)) {
         if let Ok(_lock) = StoreLock::acquire(&path)
             && let Err(error) = remove_dir(&path)
@@ -209,7 +212,8 @@ pub fn restore_copy(config: &NodeConfig, from: &Path, now: WallMs) -> anyhow::Re
     as_owner(from, || check_declared_owner(from, &own))?;
     let staged = sibling_path(store_path, "restoring");
     remove_dir(&staged)?;
-    let prepared = copy_store(Named(&source), Configured(&staged)).and_then(|()| prepare(config, &staged, IncarnationRequest::Restored, check_store_owner));
+    let prepared = copy_store(Named(&source), Configured(&staged))
+        .and_then(|()| prepare(config, &staged, IncarnationRequest::Restored, check_store_owner));
     let entries = match prepared {
         Ok(entries) => entries,
         Err(error) => {

@@ -52,7 +52,8 @@ const HELPER_OPERATIONS: &[Operation] =
 pub(super) fn create_helper_token(config: &NodeConfig) -> Option<Token> {
     let path = config.dir.join(HELPER_TOKEN_FILE);
     let write = |secret: String| Ok(vatra_store::replace_file(&path, secret.as_bytes()).map(|()| secret)?);
-    let secret = random_token().and_then(write).inspect_err(|error| tracing::warn!(%error, "failed to write helper token"));
+    let secret =
+        random_token().and_then(write).inspect_err(|error| tracing::warn!(%error, "failed to write helper token"));
     let token = Token::new(HELPER_TOKEN_NAME, Sha256::digest(secret.ok()?).into(), Role::Admin, Tlp::Red);
     Some(Token { operations: Some(HELPER_OPERATIONS), ..token })
 }

@@ -41,7 +41,12 @@ pub(super) struct Reloader {
 
 impl Reloader {
     /// Handles reload triggers one at a time, applies token revocations and keeps the charter file up to date.
-    pub(super) async fn run(self, mut hangup: Signal, mut requests: mpsc::Receiver<Reply>, mut revocations: watch::Receiver<()>) {
+    pub(super) async fn run(
+        self,
+        mut hangup: Signal,
+        mut requests: mpsc::Receiver<Reply>,
+        mut revocations: watch::Receiver<()>,
+    ) {
         self.sync_charter_file().await;
         loop {
             let reply = tokio::select! {

@@ -77,7 +77,7 @@ impl DeskService for NodeService {
             name: member.name.clone(),
             role: member.role.as_str().into(),
             sealing_key: hex::encode(trust.charter().sealing_key(member.code).unwrap_or(member.sealing.id())),
- sealing_public_key: trust.charter().sealing_public_key(member.code).unwrap_or(&member.sealing).to_string(),
+            sealing_public_key: trust.charter().sealing_public_key(member.code).unwrap_or(&member.sealing).to_string(),
             root_key: member.root.to_string(),
         };
         Ok(CharterStatus {

@@ -75,7 +75,8 @@ impl NodeService {
         let authority = self.sink_authority();
         let token = authority.config.api.tokens.iter().find(|token| token.name == caller.name());
         if caller.name().starts_with(vatra_api::SSO_PREFIX) {
-            let detail = "a sink or source belongs to the token that created it, so it cannot be created with single sign-on";
+            let detail =
+                "a sink or source belongs to the token that created it, so it cannot be created with single sign-on";
             return Err(forbidden(detail).with_remedy("use an admin token from `vatra token add`"));
         }
         let token = token.ok_or_else(|| forbidden("the token was removed while the request was in progress"))?;

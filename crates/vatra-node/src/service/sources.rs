@@ -85,17 +85,32 @@ impl SourceService for NodeService {
     }
 
     /// Starts a new generation. Whichever node is selected for it polls at once, and a poll in progress is cancelled.
-    async fn run_source(&self, name: String) -> Result<SourceStatus, ServiceError> {
+    async fn run_source(&self, name: String, approver: Option<&Caller>) -> Result<SourceStatus, ServiceError> {
         let key = format!("{KEY_PREFIX}{name}");
         let restart = |known: Option<&Subscription>, version| {
             let known = known.ok_or_else(|| not_found_error(&name))?;
             let inspection = self.inspect_sink(&key, known);
             if let Some(reason) = inspection.hold.as_ref().or(known.paused.as_ref()) {
+                if let Some((caller, config)) =
+                    approver.zip(inspection.opened.as_ref().and_then(|opened| opened.source()))
+                {
+                    self.check_may_change(&key, known)?;
+                    self.resolve_audience(caller, &mut config.audience.clone())?;
+                    let mut new = Subscription {
+                        paused: None,
+                        is_unconfirmed: false,
+                        ..successor(Some(known), version, &known.place)
+                    };
+                    self.create_sink(caller, &key, &mut new, Vec::new(), &Connector::Source(Box::new(config.clone())))?;
+                    let event = AuditEvent::done(caller.actor(), "approveSource", audit_subjects(&name, config));
+                    self.inner.shared.audit.record(event);
+                    return Ok(Update::Put(Box::new(new)));
+                }
                 return Err(ServiceError::new(
                     ServiceErrorKind::Conflict,
                     format!("source {name} is paused: {reason}"),
                 )
-                .with_remedy("add it again with `vatra source add --replace`"));
+                .with_remedy("approve it with `vatra source run --approve`, or add it again with --replace"));
             }
             let Some(opened) = inspection.opened.as_ref().filter(|opened| opened.is_trusted) else {
                 let reason = inspection.obstacle.as_deref().unwrap_or_default();

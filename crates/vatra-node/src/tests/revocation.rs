@@ -1,6 +1,8 @@
 //! Tests for the report of entries that a revoked key wrote before the revocation arrived.
 
-use vatra_model::charter::{SealingPublicKey, Charter, CharterEpoch, CharterMember, MemberRole, Revocation, SignedEpoch};
+use vatra_model::charter::{
+    Charter, CharterEpoch, CharterMember, MemberRole, Revocation, SealingPublicKey, SignedEpoch,
+};
 use vatra_model::{EntryHash, LogId, NodeKey, Secret, Seq};
 
 use super::*;

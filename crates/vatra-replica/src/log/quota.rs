@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use vatra_model::charter::{MemberRole, Quota, QuotaTier, charged_bytes};
+use vatra_model::charter::{MemberRole, Quota, QuotaTier};
 use vatra_model::erasure::Statement;
 use vatra_model::{CheckedEntry, Class, Head, LogId, MemberCode, NodeKey};
 
@@ -236,7 +236,7 @@ impl Replica {
         self.fetcher().readmit_logs();
     }
 
-    /// Checks that this node may write `bytes` more bytes (see [`publication_bytes`]), in addition to the changes that
+    /// Checks that this node may write `bytes` more bytes (see [`Replica::publication_bytes`]), in addition to the changes that
     /// are waiting to be signed.
     ///
     /// # Errors
@@ -256,13 +256,4 @@ impl Replica {
             is_blocked: usage.blocked.contains(&(member, node)),
         })
     }
-}
-
-/// Returns an upper bound of the bytes that a publication of `changes` uses of the quota.
-#[must_use]
-pub fn publication_bytes(changes: &[Vec<u8>], is_sealed: bool) -> u64 {
-    // Sealing adds 32 bytes and pads the result to a power of two.
-    let len =
-        |change: &Vec<u8>| if is_sealed { (change.len() + 32).next_power_of_two().max(256) } else { change.len() };
-    changes.iter().map(|change| charged_bytes(1, 4 + len(change))).sum()
 }

@@ -1,6 +1,8 @@
 //! Cuts of members that are removed, demoted or given a new root key, and the transfer of large charters.
 
-use vatra_model::charter::{SealingPublicKey, Charter, CharterEpoch, Cut, MemberCut, MemberRole, OwnRevocation, Revocation};
+use vatra_model::charter::{
+    Charter, CharterEpoch, Cut, MemberCut, MemberRole, OwnRevocation, Revocation, SealingPublicKey,
+};
 use vatra_model::wire::Message;
 use vatra_model::{Class, EntryHash, Frontier, LogId, Seq};
 use vatra_replica::{Effect, Input};

@@ -1,7 +1,7 @@
 //! Permission to write and to link, for observers, revoked nodes, unknown nodes and new members.
 
 use vatra_model::certificate::SignedCertificate;
-use vatra_model::charter::{SealingPublicKey, Charter, MemberRole, Revocation};
+use vatra_model::charter::{Charter, MemberRole, Revocation, SealingPublicKey};
 use vatra_model::wire::{EntriesFrame, Message};
 use vatra_model::{Class, Frontier, Seq};
 use vatra_replica::{Cost, Effect, Event, Input, ReceivedDescriptors, Reject, SentDescriptors, Trust};

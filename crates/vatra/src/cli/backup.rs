@@ -27,8 +27,10 @@ use super::target::Target;
 use crate::founding::MemberKeys;
 
 #[derive(Debug, Args)]
-#[command(after_help = "The backup is one file with the store, configuration, keys, tokens, sinks, sources, inbox and audit log. It is \
-    encrypted with age to the node's key and to backup.recipients in node.toml.")]
+#[command(
+    after_help = "The backup is one file with the store, configuration, keys, tokens, sinks, sources, inbox and audit log. It is \
+    encrypted with age to the node's key and to backup.recipients in node.toml."
+)]
 pub(crate) struct BackupArgs {
     /// Node directory. The node may be running.
     #[arg(long, value_name = "DIR")]
@@ -51,8 +53,10 @@ pub(crate) struct BackupArgs {
 }
 
 #[derive(Debug, Args)]
-#[command(after_help = "The store is replaced. Other files are installed only if they are missing, so later changes to tokens, \
-    sinks and the audit log are kept.")]
+#[command(
+    after_help = "The store is replaced. Other files are installed only if they are missing, so later changes to tokens, \
+    sinks and the audit log are kept."
+)]
 pub(crate) struct RestoreArgs {
     /// Node directory, which is created if necessary. The node must be stopped.
     #[arg(long, value_name = "DIR")]
@@ -102,7 +106,8 @@ pub(crate) fn backup(args: &BackupArgs, target: &Target, out: &mut Printer) -> a
     let source = BackupSource { file: &file, identity: args.identity.as_deref() };
     let verify = || with_progress("rows", |progress| maintenance::verify_backup(&args.dir, source, progress));
     let (verified, entries) = args.verify.then(verify).transpose()?.unzip();
-    let Manifest { node, name, member, federation, made_at, .. } = created.or(verified).context("--from requires --verify")?;
+    let Manifest { node, name, member, federation, made_at, .. } =
+        created.or(verified).context("--from requires --verify")?;
     // Delete old backups only now that the new one is known to be good.
     let deleted = args.to.as_ref().zip(args.keep).map(|(dir, keep)| as_owner(dir, || prune(dir, &name, &file, keep)));
     let deleted = deleted.transpose()?.unwrap_or(0);
@@ -127,7 +132,8 @@ pub(crate) fn backup(args: &BackupArgs, target: &Target, out: &mut Printer) -> a
 
 fn create(args: &BackupArgs, to: &Path, target: &Target) -> anyhow::Result<(PathBuf, Manifest)> {
     let (config, now) = (NodeConfig::load(&args.dir)?, input::now());
-    let digits: String = now.to_string().chars().filter(char::is_ascii_digit).chain(['0'; 3]).take(TIME_DIGITS).collect();
+    let digits: String =
+        now.to_string().chars().filter(char::is_ascii_digit).chain(['0'; 3]).take(TIME_DIGITS).collect();
     let file = if args.keep.is_some() { to.join(format!("{}-{digits}.age", config.name)) } else { to.to_owned() };
     let is_running = matches!(StoreLock::acquire(&config.store.path), Err(OpenError::Locked { .. }));
     let manifest = if is_running {
@@ -139,7 +145,9 @@ fn create(args: &BackupArgs, to: &Path, target: &Target) -> anyhow::Result<(Path
         maintenance::back_up(&config, &file, now)?
     };
     if config.backup_recipients.is_empty() {
-        print::warning("only this node's key decrypts the backup; to survive the loss of this machine, set backup.recipients");
+        print::warning(
+            "only this node's key decrypts the backup; to survive the loss of this machine, set backup.recipients",
+        );
     }
     if !config.is_relay_only && sealing::node_keys(&config.dir)?.is_empty() {
         print::warning("the backup contains no sealing key, because the node directory has none");
@@ -157,7 +165,8 @@ const TIME_DIGITS: usize = 17;
 /// `newest`, even if the clock has been set back.
 fn prune(dir: &Path, name: &str, newest: &Path, keep: NonZeroUsize) -> anyhow::Result<usize> {
     let is_backup = |path: &PathBuf| {
-        let time = path.file_name().and_then(|it| it.to_str()?.strip_prefix(name)?.strip_prefix('-')?.strip_suffix(".age"));
+        let time =
+            path.file_name().and_then(|it| it.to_str()?.strip_prefix(name)?.strip_prefix('-')?.strip_suffix(".age"));
         time.is_some_and(|time| time.len() == TIME_DIGITS && time.bytes().all(|byte| byte.is_ascii_digit()))
     };
     let mut older = Vec::from_iter(fs::read_dir(dir)?.flatten().map(|item| item.path()).filter(is_backup));
@@ -177,7 +186,9 @@ pub(crate) fn restore(args: &RestoreArgs, out: &mut Printer) -> anyhow::Result<E
     };
     if !restored.omitted_tokens.is_empty() {
         let names = print::sanitize(&restored.omitted_tokens.join(", "));
-        print::note(&format!("the node's own list of tokens was kept, so these tokens in the backup are not valid: {names}"));
+        print::note(&format!(
+            "the node's own list of tokens was kept, so these tokens in the backup are not valid: {names}"
+        ));
     }
     if restored.installed.iter().any(|name| name == TOKENS_FILE) {
         print::warning("tokens that were revoked after the backup may be valid again; review `vatra token list`");

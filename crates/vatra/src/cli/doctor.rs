@@ -60,7 +60,10 @@ fn examine(args: &DoctorArgs, target: &Target) -> anyhow::Result<(Diagnosis, Dia
     let api_error = if args.stopped {
         None
     } else {
-        match target.connect_with_timeout(DIAGNOSIS_TIMEOUT).and_then(|api| Ok(target.maintain(&api, |api| api.call(Diagnose {}))?)) {
+        match target
+            .connect_with_timeout(DIAGNOSIS_TIMEOUT)
+            .and_then(|api| Ok(target.maintain(&api, |api| api.call(Diagnose {}))?))
+        {
             Ok(diagnosis) => return Ok((diagnosis, DiagnosisSource::Node)),
             Err(error) => {
                 let is_unavailable = match error.downcast_ref() {

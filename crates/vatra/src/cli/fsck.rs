@@ -85,7 +85,10 @@ fn print_report(result: &FsckOutcome, repaired: Option<&RepairOutcome>, out: &mu
 }
 
 /// Runs `work` with a progress bar that counts `unit`.
-pub(super) fn with_progress<T>(unit: &str, work: impl FnOnce(&mut dyn FnMut(u64, u64)) -> anyhow::Result<T>) -> anyhow::Result<T> {
+pub(super) fn with_progress<T>(
+    unit: &str,
+    work: impl FnOnce(&mut dyn FnMut(u64, u64)) -> anyhow::Result<T>,
+) -> anyhow::Result<T> {
     let bar = progress_bar(unit);
     let result = work(&mut |done, total| {
         bar.set_length(total);

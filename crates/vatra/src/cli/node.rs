@@ -78,7 +78,13 @@ pub(crate) struct InitArgs {
     #[command(flatten)]
     root: RootKeyArgs,
     /// Code of the member, for --request.
-    #[arg(long, value_name = "CODE", conflicts_with = "member", required_unless_present = "member", requires = "charter")]
+    #[arg(
+        long,
+        value_name = "CODE",
+        conflicts_with = "member",
+        required_unless_present = "member",
+        requires = "charter"
+    )]
     code: Option<MemberCode>,
     /// Site name, such as kyiv (default: the site of the nodes that were created with these keys).
     #[arg(long, value_name = "NAME")]
@@ -179,7 +185,14 @@ fn init(args: &InitArgs, out: &mut Printer) -> anyhow::Result<Exit> {
             anyhow::ensure!(charter.current().member(code).is_some(), "--code {code}: no such member in the charter");
             let new = Some(NewNode { mesh: plan.mesh, api: plan.api, relay_only: plan.relay_only });
             let node = |key| NodeToCertify { node: args.node.clone(), site: args.site.clone(), key, new };
-            return signing::request_certificate(&args.dir, SigningRequest::new(code, charter), plan.purpose, node, file, out);
+            return signing::request_certificate(
+                &args.dir,
+                SigningRequest::new(code, charter),
+                plan.purpose,
+                node,
+                file,
+                out,
+            );
         }
     };
     let (member, register) = (MemberKeys::load(keys_dir)?, NodeRegister::read(keys_dir)?);

@@ -135,7 +135,11 @@ pub(super) fn revoke(args: &RevokeArgs, target: &Target, out: &mut Printer) -> a
         }
         print::note("the key remains valid until you have run `vatra node accept`");
         let revoke = Some(DraftRevocation::new(&plan.revocation, &plan.certificates));
-        return signing::write_request(&SigningRequest { revoke, ..SigningRequest::new(code, current_charter(dir)?) }, file, out);
+        return signing::write_request(
+            &SigningRequest { revoke, ..SigningRequest::new(code, current_charter(dir)?) },
+            file,
+            out,
+        );
     }
     let keys = keys.context("the member's keys are required")?;
     install_charter(dir, &with_revocation(current_charter(dir)?, &keys, plan.revocation.clone())?)?;
@@ -172,7 +176,11 @@ fn check_caught_up(plan: &RevocationPlan, member: MemberCode, target: &Target) -
 }
 
 /// Returns `charter` with `revocation` added, signed by the member's root key.
-pub(super) fn with_revocation(mut charter: Charter, keys: &MemberKeys, revocation: Revocation) -> anyhow::Result<Charter> {
+pub(super) fn with_revocation(
+    mut charter: Charter,
+    keys: &MemberKeys,
+    revocation: Revocation,
+) -> anyhow::Result<Charter> {
     check_root(&charter, keys)?;
     let own = OwnRevocation::sign(charter.founding_hash(), keys.public.code, revocation, &keys.root.secret())?;
     anyhow::ensure!(

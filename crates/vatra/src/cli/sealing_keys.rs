@@ -49,7 +49,11 @@ pub(super) fn rekey(args: &RekeyArgs, target: &Target, out: &mut Printer) -> any
     let keys_dir = match args.root.get() {
         RootKey::Local(keys_dir) => keys_dir,
         RootKey::Offline(file) => {
-            return signing::write_request(&SigningRequest { rekey: true, ..SigningRequest::new(member, charter) }, file, out);
+            return signing::write_request(
+                &SigningRequest { rekey: true, ..SigningRequest::new(member, charter) },
+                file,
+                out,
+            );
         }
     };
     let (key, file) = rotate(&mut charter, &node_keys::load_member_keys(keys_dir, member)?.root, member, keys_dir)?;
@@ -75,7 +79,12 @@ pub(super) fn rekey(args: &RekeyArgs, target: &Target, out: &mut Printer) -> any
 }
 
 /// Generates a sealing key, adds it to `charter` and writes it to `keys_dir`. Returns the key and its file.
-pub(super) fn rotate(charter: &mut Charter, root: &Key, member: MemberCode, keys_dir: &Path) -> anyhow::Result<(Key, PathBuf)> {
+pub(super) fn rotate(
+    charter: &mut Charter,
+    root: &Key,
+    member: MemberCode,
+    keys_dir: &Path,
+) -> anyhow::Result<(Key, PathBuf)> {
     let key = Key::random(KeyKind::Sealing, root.purpose())?;
     charter.rekey(member, vatra_seal::public_key(key.seed()), &root.secret(), input::now())?;
     // Make the secret key durable before publishing the public key, or records could be sealed to a lost key.

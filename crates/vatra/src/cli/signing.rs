@@ -11,7 +11,9 @@ use serde_json::json;
 use vatra_model::NodeKey;
 use vatra_model::certificate::{NodeCertificate, SignedCertificate};
 use vatra_model::charter::Charter;
-use vatra_node::config::directory::{NodePlan, PeerAddition, add_peers, create_private_dir, ensure_absent, install_key};
+use vatra_node::config::directory::{
+    NodePlan, PeerAddition, add_peers, create_private_dir, ensure_absent, install_key,
+};
 use vatra_node::config::keys::{Key, KeyKind, Purpose};
 use vatra_node::config::{CONFIG_FILE, EngineKind, NodeConfig, PeerSource, decode_certificate};
 use vatra_node::maintenance;
@@ -26,7 +28,7 @@ use crate::founding::node_register::NodeRegister;
 use crate::founding::signing_request::{
     EncodedCharter, NewNode, NodeToCertify, Sibling, SigningRequest, SigningResponse,
 };
-use crate::founding::{MemberKeys, install_charter, write_charter, write_public};
+use crate::founding::{MemberKeys, current_charter, install_charter, write_charter, write_public};
 
 /// The node key that waits for its certificate, in the node directory.
 const PENDING_KEY: &str = "pending.key";
@@ -63,8 +65,10 @@ impl RootKeyArgs {
 }
 
 #[derive(Debug, Args)]
-#[command(after_help = "Run this command on the machine that has the root key. Sign only if the fingerprint equals the one that \
-    was printed when the request was written. At a terminal, the command asks for confirmation.")]
+#[command(
+    after_help = "Run this command on the machine that has the root key. Sign only if the fingerprint equals the one that \
+    was printed when the request was written. At a terminal, the command asks for confirmation."
+)]
 pub(crate) struct SignArgs {
     /// Request written by `vatra node init`, `node rotate-key`, `node revoke` or `member rekey` with --request.
     request: PathBuf,
@@ -86,7 +90,10 @@ pub(crate) struct AcceptArgs {
 pub(super) fn write_request(request: &SigningRequest, file: &Path, out: &mut Printer) -> anyhow::Result<Exit> {
     write_public(file, request.to_text()?.as_bytes())?;
     let (fingerprint, name) = (request.fingerprint()?, file.display());
-    out.json_or_line(&json!({"request": file, "fingerprint": fingerprint}), &format!("wrote {name}, fingerprint {fingerprint}"))?;
+    out.json_or_line(
+        &json!({"request": file, "fingerprint": fingerprint}),
+        &format!("wrote {name}, fingerprint {fingerprint}"),
+    )?;
     print::hint(&format!("on the machine with the root key, run: vatra member sign {name} --member DIR --out FILE"));
     Ok(Exit::Success)
 }
@@ -115,20 +122,26 @@ pub(super) fn request_certificate(
 pub(super) fn sign(args: &SignArgs, out: &mut Printer) -> anyhow::Result<Exit> {
     let request = SigningRequest::read(&args.request)?;
     as_owner(&args.out, || ensure_absent(std::slice::from_ref(&args.out)))?;
-    let (keys, register) = (node_keys::load_member_keys(&args.member, request.member)?, NodeRegister::read(&args.member)?);
+    let (keys, register) =
+        (node_keys::load_member_keys(&args.member, request.member)?, NodeRegister::read(&args.member)?);
     let mut charter = request.charter.0.clone();
     node_keys::check_root(&charter, &keys)?;
     let certify = |node: &NodeToCertify| {
         let site = node.site.clone().map_or_else(|| register.default_site(), Ok)?;
         let (member, now) = (request.member, input::now());
-        let claim = NodeCertificate { member, site, node: node.node.clone(), key: node.key, not_before: now, serial: now.0 };
+        let claim =
+            NodeCertificate { member, site, node: node.node.clone(), key: node.key, not_before: now, serial: now.0 };
         anyhow::Ok(claim.sign(&keys.root.secret())?)
     };
     let certificate = request.certify.as_ref().map(certify).transpose()?;
     let effects = describe(&request, certificate.as_ref(), &keys)?;
     let fingerprint = request.fingerprint()?;
     // The operator must see this before confirming, even if the output is JSON.
-    print::note(&format!("request {fingerprint} of {} in {}", request.member, print::sanitize(&charter.current().federation)));
+    print::note(&format!(
+        "request {fingerprint} of {} in {}",
+        request.member,
+        print::sanitize(&charter.current().federation)
+    ));
     effects.iter().for_each(|effect| print::note(&print::sanitize(effect)));
     let is_attended = print::stderr_is_terminal() && std::io::IsTerminal::is_terminal(&std::io::stdin());
     ensure!(!is_attended || input::confirm("Sign this request?", std::io::stdin())?, "nothing was signed");
@@ -136,10 +149,13 @@ pub(super) fn sign(args: &SignArgs, out: &mut Printer) -> anyhow::Result<Exit> {
     if let Some(revocation) = &request.revoke {
         charter = node_keys::with_revocation(charter, &keys, revocation.to_charter())?;
     }
-    let sealing_key = request.rekey.then(|| sealing_keys::rotate(&mut charter, &keys.root, request.member, &args.member));
+    let sealing_key =
+        request.rekey.then(|| sealing_keys::rotate(&mut charter, &keys.root, request.member, &args.member));
     let sealing_key = sealing_key.transpose()?.map(|(_, file)| file);
     let mut sibling = Vec::new();
-    if let Some((certificate, NewNode { mesh, .. })) = certificate.as_ref().zip(request.certify.and_then(|node| node.new)) {
+    if let Some((certificate, NewNode { mesh, .. })) =
+        certificate.as_ref().zip(request.certify.and_then(|node| node.new))
+    {
         let NodeCertificate { site, node, .. } = certificate.certificate();
         let encode = |peer: PeerAddition| Sibling {
             certificate: BASE64_STANDARD.encode(peer.certificate.encode()),
@@ -151,7 +167,8 @@ pub(super) fn sign(args: &SignArgs, out: &mut Printer) -> anyhow::Result<Exit> {
     let certificate = certificate.map(|signed| BASE64_STANDARD.encode(signed.encode()));
     let response = SigningResponse { certificate, signed_charter: EncodedCharter(charter), sibling };
     write_public(&args.out, response.to_text()?.as_bytes())?;
-    let result = json!({"signed": args.out, "fingerprint": fingerprint, "effects": effects, "sealing_key": sealing_key});
+    let result =
+        json!({"signed": args.out, "fingerprint": fingerprint, "effects": effects, "sealing_key": sealing_key});
     out.json_or_line(&result, &format!("wrote {}", args.out.display()))?;
     if let Some(file) = sealing_key {
         print::hint(&format!("first install {} on each reading node with `vatra node key add`", file.display()));
@@ -168,12 +185,14 @@ fn describe(
 ) -> anyhow::Result<Vec<String>> {
     let mut effects = Vec::new();
     if let Some(NodeCertificate { node, site, key, .. }) = certificate.map(SignedCertificate::certificate) {
-        effects.push(format!("certifies key {key} as node {node} in site {site}; its holder can publish as the member"));
+        effects
+            .push(format!("certifies key {key} as node {node} in site {site}; its holder can publish as the member"));
     }
     if let Some(draft) = &request.revoke {
         let revocation = draft.to_charter();
         let mut certificates = draft.certificates.iter().filter_map(|text| decode_certificate(text).ok());
-        let own = certificates.find(|it| it.certificate().key == revocation.key && it.verify(&keys.public.root).is_ok());
+        let own =
+            certificates.find(|it| it.certificate().key == revocation.key && it.verify(&keys.public.root).is_ok());
         let node = own.map_or("AN UNVERIFIED NODE".to_owned(), |signed| format!("node {}", signed.certificate().node));
         let (logs, statements) = (revocation.cut.logs.len(), revocation.cut.statements.len());
         effects.push(format!(
@@ -193,14 +212,36 @@ pub(super) fn accept(args: &AcceptArgs, target: &Target, out: &mut Printer) -> a
     let (dir, response) = (target.directory()?, SigningResponse::read(&args.signed)?);
     let EncodedCharter(charter) = &response.signed_charter;
     let Some(certificate) = &response.certificate else {
-        let is_changed = install_charter(dir, charter)?;
-        let summary = if is_changed { "applied the signed change" } else { "the node already has this change" };
-        out.json_or_line(&json!({"changed": is_changed}), summary)?;
+        // Report what has changed, because the file may be an older one that the operator has brought by mistake.
+        let before = current_charter(dir)?;
+        install_charter(dir, charter)?;
+        let after = current_charter(dir)?;
+        let revoked = after.own_revocations().iter().filter(|own| !before.own_revocations().contains(own));
+        let revoked = revoked
+            .map(|own| format!("revoked key {} ({})", own.revocation.key, print::sanitize(&own.revocation.name)));
+        let rekeyed = after.current().members.iter().filter_map(|member| {
+            let key = after.sealing_key(member.code).filter(|key| !before.knows_sealing_key(member.code, key))?;
+            Some(format!("new sealing key of {}: {}", member.code, hex::encode(key)))
+        });
+        let changes = Vec::from_iter(revoked.chain(rekeyed));
+        ensure!(
+            !changes.is_empty(),
+            "{} contains no revocation or sealing key that is new to this node; check that it is the right file, and \
+             what is in effect with `vatra charter show`",
+            args.signed.display()
+        );
+        out.json_or_line(&json!({"changes": changes}), &changes.join("\n"))?;
         return reload::apply(target);
     };
     let certificate = decode_certificate(certificate).map_err(anyhow::Error::msg).context("certificate")?;
-    let pending = || anyhow::Ok((SigningRequest::read(&dir.join(PENDING_REQUEST))?, Key::load(&dir.join(PENDING_KEY), KeyKind::Node)?));
-    let (request, key) = pending().with_context(|| format!("no request is waiting for a certificate in {}", dir.display()))?;
+    let pending = || {
+        anyhow::Ok((
+            SigningRequest::read(&dir.join(PENDING_REQUEST))?,
+            Key::load(&dir.join(PENDING_KEY), KeyKind::Node)?,
+        ))
+    };
+    let (request, key) =
+        pending().with_context(|| format!("no request is waiting for a certificate in {}", dir.display()))?;
     let (certified, wanted) = (certificate.certificate().clone(), request.certify.as_ref().context("invalid request")?);
     ensure!(
         (certified.member, &certified.node, certified.key.0) == (request.member, &wanted.node, key.public())
@@ -219,7 +260,9 @@ pub(super) fn accept(args: &AcceptArgs, target: &Target, out: &mut Printer) -> a
     let result = json!({"node": node, "member": member, "site": site, "key": key});
     out.json_or_line(&result, &format!("node {node} of {member} in site {site} now has key {key}"))?;
     print::hint(match wanted.new {
-        Some(NewNode { relay_only: false, .. }) => "install the sealing keys with `vatra node key add`, then start the node",
+        Some(NewNode { relay_only: false, .. }) => {
+            "install the sealing keys with `vatra node key add`, then start the node"
+        }
         _ => "start the node, and make a new backup",
     });
     Ok(Exit::Success)
@@ -236,12 +279,26 @@ fn create_node(
     let NodeCertificate { site, node, .. } = certificate.certificate().clone();
     let parse = |sibling: &Sibling| {
         let certificate = decode_certificate(&sibling.certificate).map_err(anyhow::Error::msg)?;
-        anyhow::Ok(PeerAddition { certificate, address: sibling.address.as_deref().map(str::parse).transpose()?, dial: true })
+        anyhow::Ok(PeerAddition {
+            certificate,
+            address: sibling.address.as_deref().map(str::parse).transpose()?,
+            dial: true,
+        })
     };
     let mut peers: Vec<PeerAddition> = siblings.iter().map(parse).collect::<anyhow::Result<_>>().context("sibling")?;
     peers.retain(|peer| charter.admit(&peer.certificate).is_ok());
     let (charter, purpose) = (Some(charter.encode()), key.purpose());
-    let plan = NodePlan { site, node, mesh, api, peers: PeerSource::Charter, charter, purpose, engine: EngineKind::Redb, relay_only };
+    let plan = NodePlan {
+        site,
+        node,
+        mesh,
+        api,
+        peers: PeerSource::Charter,
+        charter,
+        purpose,
+        engine: EngineKind::Redb,
+        relay_only,
+    };
     plan.install(dir, key, certificate, input::now())?;
     add_peers(dir, &peers)
 }
@@ -265,11 +322,15 @@ fn rotate_key(
             "the node has run since the request was written, and the revocation would retract its newer entries; \
              destroy the signed file, and run `vatra node rotate-key --request` again"
         );
-        let is_signed = charter.own_revocations().iter().any(|own| (own.revocation.key, &own.revocation.cut) == (revocation.key, &cut));
+        let is_signed = charter
+            .own_revocations()
+            .iter()
+            .any(|own| (own.revocation.key, &own.revocation.cut) == (revocation.key, &cut));
         ensure!(is_signed, "the signed file does not contain the revocation that this node requested");
         write_charter(dir, charter)?;
     }
     // A key that had to be revoked before its rotation may have been stolen.
-    let is_routine = request.revoke.is_some() && !config.charter.is_revoked(config.member, &NodeKey(config.key.public()));
+    let is_routine =
+        request.revoke.is_some() && !config.charter.is_revoked(config.member, &NodeKey(config.key.public()));
     install_key(dir, &config, key, certificate, is_routine)
 }

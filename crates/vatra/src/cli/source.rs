@@ -35,6 +35,9 @@ pub(crate) enum SourceCommand {
     Run {
         /// Name of the source.
         name: String,
+        /// Resume the source if it is paused after a restore or revocation (requires an admin token).
+        #[arg(long)]
+        approve: bool,
     },
     /// Remove a source and its cursor. Its alerts are kept.
     Remove {
@@ -102,7 +105,7 @@ pub(crate) fn run(command: SourceCommand, api: &Api, out: &mut Printer) -> anyho
             [] => out.line("no sources")?,
             items => table(items, out)?,
         },
-        SourceCommand::Run { name } => return poll(name, api, out),
+        SourceCommand::Run { name, approve } => return poll(name, approve, api, out),
         SourceCommand::Remove { name } => {
             let removed = api.call(RemoveSource { name: SourceName(name) })?;
             out.json_or_line(&removed, &format!("{} is removed", removed.name))?;
@@ -139,8 +142,8 @@ fn request(args: AddArgs) -> anyhow::Result<PutSource> {
     Ok(PutSource { name: SourceName(args.name), body: SourceRequest { source, replace: args.replace } })
 }
 
-fn poll(name: String, api: &Api, out: &mut Printer) -> anyhow::Result<Exit> {
-    let mut source = api.call(RunSource { name: SourceName(name.clone()) })?;
+fn poll(name: String, approve: bool, api: &Api, out: &mut Printer) -> anyhow::Result<Exit> {
+    let mut source = api.call(RunSource { name: SourceName(name.clone()), approve })?;
     while source.pending && source.paused.is_none() && !source.stalled {
         std::thread::sleep(WAIT_INTERVAL);
         let current = api.call(ListSources {})?.items.into_iter().find(|item| item.name == name);

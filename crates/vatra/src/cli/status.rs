@@ -17,7 +17,7 @@ const ISSUE_WIDTH: usize = 96;
 
 /// Prints a node's status: overall health, then members, then node details and links.
 pub(crate) fn status(target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
-    let response = target.connect()?.call(ReadStatus {})?;
+    let response = target.maintain(&target.connect()?, |api| api.call(ReadStatus {}))?;
     if out.is_json() {
         out.json(&response)?;
         return Ok(Exit::Success);

@@ -1,6 +1,7 @@
 //! Selection of the target node, by directory or by URL and token.
 
 use std::fs;
+use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -55,7 +56,12 @@ impl Target {
             (None, Some(dir)) => match read_token(&dir.join(ADMIN_TOKEN_FILE)) {
                 Ok(token) => Some(token),
                 // Operators are expected to delete `admin.token` once the token is stored elsewhere.
-                Err(error) => Some(env_var("VATRA_TOKEN")?.or_else(|| self.helper_token()).ok_or(error)?),
+                Err(error) => {
+                    let is_deleted =
+                        error.downcast_ref().is_some_and(|io: &io::Error| io.kind() == ErrorKind::NotFound);
+                    let helper = || self.helper_token().filter(|_| is_deleted);
+                    Some(env_var("VATRA_TOKEN")?.or_else(helper).ok_or(error)?)
+                }
             },
             (None, None) => env_var("VATRA_TOKEN")?,
         };
@@ -66,7 +72,8 @@ impl Target {
     /// it, repeats the request with the node's helper token, unless `--token` was given.
     pub(crate) fn maintain<T>(&self, api: &Api, send: impl Fn(&Api) -> Result<T, Error>) -> Result<T, Error> {
         let result = send(api);
-        let is_denied = matches!(&result, Err(Error::Rejected(problem)) if matches!(problem.status.as_u16(), 401 | 403));
+        let is_denied =
+            matches!(&result, Err(Error::Rejected(problem)) if matches!(problem.status.as_u16(), 401 | 403));
         match self.helper_token().filter(|_| is_denied && self.token.is_none()) {
             Some(token) => send(&api.with_other_token(&token)?),
             None => result,

@@ -10,10 +10,12 @@ use sha2::{Digest, Sha256};
 use vatra_api::{AccessState, SSO_PREFIX};
 use vatra_api_types::RevokeTokenBody;
 use vatra_api_types::routes::RevokeToken;
-use vatra_model::{MemberCode, WallMs};
 use vatra_model::schema::enums::Tlp;
+use vatra_model::{MemberCode, WallMs};
 use vatra_node::config::directory::{lock_files, random_token};
-use vatra_node::config::{ACCESS_FILE, CONFIG_FILE, ConfigFile, TOKENS_FILE, TokenConfig, TokenRole, TokensFile, check_token_name};
+use vatra_node::config::{
+    ACCESS_FILE, CONFIG_FILE, ConfigFile, TOKENS_FILE, TokenConfig, TokenRole, TokensFile, check_token_name,
+};
 
 use super::exit::Exit;
 use super::input;
@@ -161,7 +163,9 @@ fn list(target: &Target, out: &mut Printer) -> anyhow::Result<Exit> {
     let columns = ["name", "role", "tlp", "exercises", "file", "state", "expires", "last used"];
     let cell = |row: &Value, column: &str| match &row[column.replace(' ', "_")] {
         Value::Bool(is_set) => (if *is_set { "yes" } else { "no" }).to_owned(),
-        Value::String(time) if matches!(column, "expires" | "last used") => time.replace('T', " ").chars().take(16).collect(),
+        Value::String(time) if matches!(column, "expires" | "last used") => {
+            time.replace('T', " ").chars().take(16).collect()
+        }
         value => value.as_str().unwrap_or("-").to_owned(),
     };
     out.table(&columns, rows.iter().map(|row| columns.map(|column| cell(row, column)).to_vec()).collect())?;
@@ -182,9 +186,13 @@ fn remove_at_site(name: &str, target: &Target, out: &mut Printer) -> anyhow::Res
         let (configured, file) = read_tokens(target)?;
         match file.without(name) {
             Some(file) => save(&file?, target)?,
-            None if name.starts_with(SSO_PREFIX) => print::hint("to prevent a new sign-in, disable the account at the identity provider"),
+            None if name.starts_with(SSO_PREFIX) => {
+                print::hint("to prevent a new sign-in, disable the account at the identity provider")
+            }
             None if configured.iter().any(|token| token.name == name) => {}
-            None => print::warning("this node has no token of that name; check the spelling with `vatra token list` on the other nodes"),
+            None => print::warning(
+                "this node has no token of that name; check the spelling with `vatra token list` on the other nodes",
+            ),
         }
     }
     if out.is_json() {

@@ -445,13 +445,12 @@ impl CharterDraft {
         let previous = previous.map(|bytes| Charter::decode(&bytes)).transpose().context("previous")?;
         let signed = file.signed.as_ref().map(|text| decode("signed", text)).transpose()?;
         let signed = signed.map(|bytes| SignedEpoch::decode(&bytes)).transpose().context("signed")?;
-        let members: anyhow::Result<Vec<CharterMember>> =
-            file.members.into_iter().map(DraftMember::into_charter).collect();
+        let members = file.members.into_iter().map(DraftMember::into_charter).collect();
         let revocations = file.revocations.iter().map(DraftRevocation::to_charter).collect();
         let mut draft = CharterDraft {
             previous,
             federation: file.federation,
-            members: members?,
+            members,
             revocations,
             certificates: Vec::new(),
             nodes: file.nodes.iter().map(NodeHeads::from_file).collect::<anyhow::Result<_>>().context("node")?,

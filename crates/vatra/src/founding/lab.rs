@@ -110,7 +110,8 @@ impl LabPlan {
         let mut certificates = Vec::new();
         for node in &nodes {
             let keys = members.iter().find(|keys| keys.public.code == node.member).context("node has no member")?;
-            let plan = NodePlan { relay_only: false,
+            let plan = NodePlan {
+                relay_only: false,
                 site: node.member.as_str().to_lowercase(),
                 node: node.name.clone(),
                 mesh: node.mesh,

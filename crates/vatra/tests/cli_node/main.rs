@@ -216,7 +216,6 @@ fn corrupt_store_fails_backup_and_restore() {
     succeed(home, PUBLISH);
     node.stop();
     succeed(home, "node backup --dir lab/ua-1 --to good");
-    assert!(!home.join("good/store/LOCK").exists() && !home.join("good/store/ballast").exists());
     assert!(succeed(home, "node restore --dir lab/ua-1 --from good").contains("2 entries"));
 
     // The log, the status and doctor all show the same ID for the new incarnation.

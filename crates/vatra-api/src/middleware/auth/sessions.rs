@@ -49,12 +49,15 @@ impl Session {
     /// Returns the permissions of the session with the hash `sha256`, or `None` if `config` grants it none.
     pub(super) fn to_token(&self, sha256: [u8; 32], config: &AccessConfig) -> Option<Token> {
         let token = match &self.credential {
-            Credential::Token(hash) => {
-                config.tokens.iter().find(|token| token.name == self.name && hex::encode(token.sha256) == *hash)?.clone()
-            }
+            Credential::Token(hash) => config
+                .tokens
+                .iter()
+                .find(|token| token.name == self.name && hex::encode(token.sha256) == *hash)?
+                .clone(),
             Credential::Provider { issuer, groups } => {
                 let is_revoked = config.revoked.get(&self.name).is_some_and(|at| self.created <= *at);
-                let rule = config.oidc.as_ref().filter(|oidc| oidc.issuer == *issuer && !is_revoked)?.rule_for(groups)?;
+                let rule =
+                    config.oidc.as_ref().filter(|oidc| oidc.issuer == *issuer && !is_revoked)?.rule_for(groups)?;
                 Token::new(&self.name, sha256, rule.role, rule.clearance)
             }
         };

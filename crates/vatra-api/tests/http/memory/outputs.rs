@@ -27,7 +27,7 @@ impl SourceService for super::Node {
         no_site()
     }
 
-    async fn run_source(&self, _: String) -> Result<SourceStatus, ServiceError> {
+    async fn run_source(&self, _: String, _: Option<&Caller>) -> Result<SourceStatus, ServiceError> {
         no_site()
     }
 

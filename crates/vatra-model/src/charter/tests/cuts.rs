@@ -141,7 +141,8 @@ fn long_cut_is_stated_once() {
     charter.revoke(revocation(90, long_cut(10_000))).unwrap();
     let size = charter.encode().len();
     let later = amended(&amended(&charter, |_| {}).unwrap(), |_| {}).unwrap();
-    assert!(later.encode().len() < size + 2_000);
+    let sealing_keys = 2 * later.current().members.len() * 1_216;
+    assert!(later.encode().len() < size + sealing_keys + 2_000);
     assert_eq!(later.log_end(writer(90, 0), &LogId(9_999_u128.to_be_bytes())).map(|end| end.height()), Some(301));
 }
 

@@ -1,4 +1,4 @@
-//! The backup format: a tar archive of a node directory, encrypted with age (ADR 0088).
+//! The backup format: a tar archive of a node directory, compressed with zstd and encrypted with age (ADR 0088).
 //!
 //! The archive ends with a manifest that lists the hash of every other file, and the node key's signature of it. age
 //! alone would detect damage but not forgery, because anybody who knows a recipient can encrypt a file to it.
@@ -24,6 +24,8 @@ const SIGNATURE_FILE: &str = "backup.sig";
 const SIGNATURE_LABEL: &str = "vatra backup v2";
 /// Format version of the archive.
 const VERSION: u32 = 2;
+/// Entries are compressed already. The fastest level suffices for free pages, indexes and the audit log.
+const ZSTD_LEVEL: i32 = 1;
 /// Maximum size of a manifest in bytes.
 const MANIFEST_BYTES_MAX: usize = 64 << 20;
 /// Maximum number of files in an archive.
@@ -94,7 +96,7 @@ pub(super) fn write(
     ensure!(files.len() <= FILES_MAX, "the node has more than {FILES_MAX} files");
     let recipients = config.backup_recipients.with_node(&config.key);
     let encryptor = Encryptor::with_recipients(recipients.iter().map(Box::as_ref))?;
-    let mut archive = tar::Builder::new(encryptor.wrap_output(BufWriter::new(sink))?);
+    let mut archive = tar::Builder::new(zstd::Encoder::new(encryptor.wrap_output(BufWriter::new(sink))?, ZSTD_LEVEL)?);
     let mut append = |path: &Path, bytes: u64, content: &mut dyn Read| {
         let mut header = tar::Header::new_gnu();
         header.set_size(bytes);
@@ -128,22 +130,22 @@ pub(super) fn write(
     for (name, mut content) in [(MANIFEST_FILE, &text[..]), (SIGNATURE_FILE, &signature[..])] {
         append(name.as_ref(), content.len() as u64, &mut content)?;
     }
-    archive.into_inner()?.finish()?.flush()?;
+    archive.into_inner()?.finish()?.finish()?.flush()?;
     Ok(manifest)
 }
 
-/// Extracts an archive into the new directory `to`, and verifies it against its signed manifest.
+/// Extracts an archive and verifies it against its signed manifest. `place` gives the new path of each file.
 ///
 /// Returns `None` if none of `identities` decrypts it. The caller must check whose key has signed the manifest.
 pub(super) fn extract(
     source: impl Read,
     identities: &[Box<dyn Identity>],
-    to: &Path,
+    place: impl Fn(&Path) -> PathBuf,
 ) -> anyhow::Result<Option<Manifest>> {
     let decryptor = Decryptor::new_buffered(BufReader::new(source)).map_err(corrupt)?;
     let mut archive = match decryptor.decrypt(identities.iter().map(Box::as_ref)) {
         Err(DecryptError::NoMatchingKeys) => return Ok(None),
-        decrypted => tar::Archive::new(decrypted.map_err(corrupt)?),
+        decrypted => tar::Archive::new(zstd::Decoder::new(decrypted.map_err(corrupt)?)?),
     };
     let mut files = Vec::new();
     for entry in archive.entries().map_err(corrupt)? {
@@ -151,8 +153,11 @@ pub(super) fn extract(
         let name = entry.path().map_err(corrupt)?.into_owned();
         let is_plain = entry.header().entry_type().is_file() && is_inside(&name);
         ensure!(is_plain && files.len() < FILES_MAX + 2, corrupt("it contains something other than a node's files"));
-        let (path, mut content) = (to.join(&name), Hashing::new(entry));
-        create_private_dir(path.parent().unwrap_or(to)).with_context(|| display_path(to))?;
+        let (path, bytes, mut content) = (place(&name), entry.size(), Hashing::new(entry));
+        let dir = path.parent().unwrap_or(&path);
+        create_private_dir(dir).with_context(|| display_path(dir))?;
+        // A running node must not lose the space for its own writes.
+        super::check_space(dir, bytes)?;
         let created = File::options().write(true).create_new(true).mode(0o600).open(&path);
         let mut file = BufWriter::with_capacity(1 << 18, created.with_context(|| display_path(&path))?);
         io::copy(&mut content, &mut file).map_err(|error| match error.raw_os_error() {
@@ -160,15 +165,15 @@ pub(super) fn extract(
             None => corrupt(error),
         })?;
         file.into_inner().map_err(io::Error::from)?.sync_all()?;
-        sync(path.parent().unwrap_or(to))?;
+        sync(dir)?;
         files.push(content.finish(name));
     }
     // age authenticates the end of the file only when it is read.
     io::copy(&mut archive.into_inner(), &mut io::sink()).map_err(corrupt)?;
     let mut take = |name: &str| {
         ensure!(files.pop().is_some_and(|last| last.path == Path::new(name)), corrupt("it has no manifest"));
-        let bytes = crate::config::read_file(&to.join(name), MANIFEST_BYTES_MAX).map_err(corrupt)?;
-        Ok(fs::remove_file(to.join(name)).map(|()| bytes)?)
+        let bytes = crate::config::read_file(&place(name.as_ref()), MANIFEST_BYTES_MAX).map_err(corrupt)?;
+        Ok(fs::remove_file(place(name.as_ref())).map(|()| bytes)?)
     };
     let (signature, text) = (take(SIGNATURE_FILE)?, take(MANIFEST_FILE)?);
     let manifest = parse_manifest(&text)?;

@@ -10,6 +10,7 @@ use age::{Identity, IdentityFile};
 use anyhow::{Context, bail, ensure};
 use vatra_model::{NodeKey, WallMs};
 use vatra_projection::incarnations::IncarnationRequest;
+use vatra_seal::SEALING_KEYS_MAX;
 use vatra_store::{StoreLock, create_private_dir, replace_file};
 
 use super::archive::{self, Manifest, is_inside};
@@ -27,9 +28,12 @@ use crate::config::{
 use crate::core::boot::fence_path;
 use crate::maintenance::fsck;
 use crate::privileges::as_owner;
+use crate::site::ledger_file;
 
-/// Name of the temporary directory in the node directory.
+/// Name of the temporary directory, in the node directory, for everything but the store.
 const STAGING: &str = "backup.extracting";
+/// Suffix of the temporary store, which is next to the node's store because that may have a larger disk.
+const STAGED_STORE: &str = "extracting";
 /// Maximum size of an age identity file, in bytes.
 const IDENTITY_BYTES_MAX: usize = 64 * 1024;
 
@@ -42,16 +46,37 @@ pub struct BackupSource<'a> {
     pub identity: Option<&'a Path>,
 }
 
-/// A directory that is deleted on drop, because it contains keys.
+/// The temporary directories, which are deleted on drop because they contain keys and records.
 struct Staging {
-    path: PathBuf,
+    files: PathBuf,
+    store: PathBuf,
     _lock: File,
+}
+
+impl Staging {
+    /// Locks the directories, and removes what an interrupted command has left in them.
+    fn new(dir: &Path, store: &Path) -> anyhow::Result<Staging> {
+        let path = dir.join(STAGING);
+        create_private_dir(&path).with_context(|| display_path(&path))?;
+        let (_lock, files, store) = (lock_files(&path)?, path.join("node"), sibling_path(store, STAGED_STORE));
+        remove_dir(&files).and_then(|()| remove_dir(&store))?;
+        Ok(Staging { files, store, _lock })
+    }
+}
+
+/// Deletes what an interrupted restore or verification has left, unless another one is in progress.
+pub(super) fn remove_staging(config: &NodeConfig) {
+    if config.dir.join(STAGING).exists() {
+        drop(Staging::new(&config.dir, &config.store.path));
+    }
 }
 
 impl Drop for Staging {
     fn drop(&mut self) {
-        // The next command removes any remainder.
-        let _ = fs::remove_dir_all(&self.path);
+        // The next start or backup removes any remainder.
+        for dir in [&*self.store].into_iter().chain(self.files.parent()) {
+            let _ = fs::remove_dir_all(dir);
+        }
     }
 }
 
@@ -113,6 +138,7 @@ pub fn restore_archive(dir: &Path, source: BackupSource<'_>, now: WallMs) -> any
     }
     let _new_store_lock = is_new.then(|| lock(&file)).transpose()?;
 
+    ledger_file::restore_revocations(dir, &archived.dir).context("failed to restore the token revocations")?;
     let mut installed = Vec::new();
     let mut install = |name: &Path, to: PathBuf| {
         if exists(&archived.dir.join(name))? && !exists(&to)? {
@@ -130,18 +156,18 @@ pub fn restore_archive(dir: &Path, source: BackupSource<'_>, now: WallMs) -> any
     if !has_run {
         STATE_FILES.iter().try_for_each(|name| install(name.as_ref(), dir.join(name)))?;
         install(retired_keys::FILE.as_ref(), dir.join(retired_keys::FILE))?;
-        install(BACKUP_INBOX.as_ref(), store.inbox_path())?;
     }
+    install(BACKUP_INBOX.as_ref(), store.inbox_path())?;
     file.tls_files().filter(|name| is_inside(name)).try_for_each(|name| install(name, dir.join(name)))?;
     if is_new {
         install(ADMIN_TOKEN_FILE.as_ref(), dir.join(ADMIN_TOKEN_FILE))?;
         install(CONFIG_FILE.as_ref(), dir.join(CONFIG_FILE))?;
     }
-    let (own_keys, archived_keys) = (sealing::node_keys(dir)?.len(), sealing::node_keys(&archived.dir)?);
-    if !file.is_relay_only() && !archived_keys.is_empty() && (!has_run || own_keys == 0) {
-        sealing::add(dir, &archived_keys)?;
-        installed.push("sealing keys".to_owned());
-    }
+    let (own_keys, mut missing) = (sealing::node_keys(dir)?, sealing::node_keys(&archived.dir)?);
+    missing.retain(|key| !file.is_relay_only() && own_keys.iter().all(|own| own.public() != key.public()));
+    missing.truncate(SEALING_KEYS_MAX.saturating_sub(own_keys.len()));
+    sealing::add(dir, &missing)?;
+    installed.extend(missing.iter().map(sealing::file_name));
     if crate::audit::restore(dir, &archived.dir, now).context("failed to restore the audit log")? {
         installed.push("audit log".to_owned());
     }
@@ -172,14 +198,14 @@ fn extract(dir: &Path, source: BackupSource<'_>) -> anyhow::Result<Extracted> {
         dir.display()
     );
     let file = as_owner(from, || File::open(from)).with_context(|| display_path(from))?;
-    let path = dir.join(STAGING);
-    create_private_dir(&path).with_context(|| display_path(&path))?;
-    let lock = lock_files(&path)?;
-    // Remove what an interrupted command has left. The lock stays with the outer directory.
-    let (root, staging) = (path.join("node"), Staging { path, _lock: lock });
-    remove_dir(&root)?;
+    let store =
+        ConfigFile::read(dir).and_then(|file| file.store(dir)).map_or_else(|_| dir.join(BACKUP_STORE), |it| it.path);
+    let staging = Staging::new(dir, &store)?;
+    let root = staging.files.clone();
+    let place =
+        |name: &Path| name.strip_prefix(BACKUP_STORE).map_or_else(|_| root.join(name), |it| staging.store.join(it));
     let check = || {
-        let Some(manifest) = archive::extract(file, &identities, &root)? else {
+        let Some(manifest) = archive::extract(file, &identities, place)? else {
             bail!(
                 "it is not encrypted to this node's key; if it is a backup of this node, pass the identity of one of its \
                  recipients with --identity; to create a node from another node's store, use `vatra node clone`"
@@ -193,7 +219,7 @@ fn extract(dir: &Path, source: BackupSource<'_>) -> anyhow::Result<Extracted> {
             manifest.member
         );
         let mut config = NodeConfig::load_archived(&root)?;
-        config.store.path = root.join(BACKUP_STORE);
+        config.store.path = staging.store.clone();
         ensure!(config.certificate.certificate().key == manifest.node, "it is not signed by the node that it contains");
         config.charter.admit_log(&config.certificate)?;
         if let Some(charter) = charter_path(dir).filter(|path| path.exists()) {

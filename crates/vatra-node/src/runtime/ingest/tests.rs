@@ -1,6 +1,6 @@
 use prometheus_client::registry::Registry;
 use vatra_model::certificate::NodeCertificate;
-use vatra_model::charter::{SealingPublicKey, Charter, CharterEpoch, CharterMember, MemberRole, SignedEpoch};
+use vatra_model::charter::{Charter, CharterEpoch, CharterMember, MemberRole, SealingPublicKey, SignedEpoch};
 use vatra_model::wire::{EntriesFrame, LogDescriptor};
 use vatra_model::{Class, Entry, EntryDraft, EntryHash, Hlc, Incarnation, MemberCode, Secret, Seq, WallMs};
 use vatra_replica::SentDescriptors;

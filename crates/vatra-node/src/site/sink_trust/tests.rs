@@ -31,7 +31,8 @@ impl TestSite {
     }
 
     fn node(&self, name: &str, keys: &[[u8; 32]]) -> SinkAuthority {
-        let plan = NodePlan { relay_only: false,
+        let plan = NodePlan {
+            relay_only: false,
             site: "ua".into(),
             node: name.into(),
             mesh: "127.0.0.1:4100".parse().unwrap(),

@@ -1,6 +1,6 @@
 //! Records of removed and demoted members, and entries whose revocation lapses.
 
-use vatra_model::charter::{SealingPublicKey, CharterEpoch, Cut, MemberCut, MemberRole, OwnRevocation, Revocation};
+use vatra_model::charter::{CharterEpoch, Cut, MemberCut, MemberRole, OwnRevocation, Revocation, SealingPublicKey};
 use vatra_model::schema::enums::AlertStatus;
 use vatra_model::view::{EndReason, OwnerStatus};
 
