@@ -23,14 +23,15 @@ MDBOOK_VERSION := 0.5.2
 # Build dependencies. The optional packages are needed only by tests and benchmarks that create networks or run clients.
 PACKAGES := gcc libc6-dev make pkg-config
 PACKAGES_OPTIONAL := iproute2 nftables chromium chromium-driver openssl rsyslog rsyslog-gnutls libnbd-bin libfaketime e2fsprogs fuse3 \
-  tinyproxy-bin nginx unbound strace mount procps python3-venv $(if $(shell command -v npm),,npm)
+  tinyproxy-bin nginx unbound strace mount procps python3-venv age zstd $(if $(shell command -v npm),,npm)
 RUST_MIN := $(shell sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
 
 export PATH := $(TOOLS)/bin:$(PATH)
 # Third-party Python clients used to test the API.
 export VATRA_CLIENT_TOOLS := $(TOOLS)/clients/bin
 CLIENTS_REQUIREMENTS := chaos-tests/clients/requirements.txt
-CLIENTS_NPM := cloudevents@10.0.0 @secvisogram/csaf-validator-lib@2.0.10
+CLIENTS_NPM := cloudevents@10.0.0 @secvisogram/csaf-validator-lib@2.0.10 oidc-provider@9.16.1
+CLIENTS_LIST := { cat $(CLIENTS_REQUIREMENTS); echo $(CLIENTS_NPM); }
 
 # The console's development tools. They run in CONSOLE_DEV, which has their configuration.
 CONSOLE_DEV := crates/vatra-api/console-dev
@@ -112,12 +113,12 @@ demo: setup ## Run a three-member demo: partition one member, heal, compare. KEE
 	@$(OUT)/demo/vatra-chaos demo $(if $(filter-out 0 no,$(KEEP)),--keep)
 
 client-tools:
-	@cmp -s $(CLIENTS_REQUIREMENTS) $(TOOLS)/clients/installed || { \
+	@$(CLIENTS_LIST) | cmp -s - $(TOOLS)/clients/installed || { \
 	  echo "installing test clients: schemathesis, selenium, STIX and MISP tools, and others"; \
 	  rm -rf $(TOOLS)/clients; \
 	  python3 -m venv $(TOOLS)/clients && $(TOOLS)/clients/bin/pip install --quiet -r $(CLIENTS_REQUIREMENTS) \
 	    && npm install --silent --ignore-scripts --no-audit --prefix $(TOOLS)/clients $(CLIENTS_NPM) \
-	    && cp $(CLIENTS_REQUIREMENTS) $(TOOLS)/clients/installed; \
+	    && $(CLIENTS_LIST) > $(TOOLS)/clients/installed; \
 	} || { rm -rf $(TOOLS)/clients; \
 	  echo "failed to install the test clients: they require python3 with venv (Debian: python3-venv), PyPI and npm" >&2; test -z "$${CI:-}"; }
 
@@ -279,7 +280,7 @@ ACTIONLINT_VERSION := 1.7.12
 # Number of seeds that `sim-nightly` runs. Each day since the Unix epoch has its own range.
 SIM_SEEDS_NIGHTLY ?= 5000
 
-.PHONY: msrv sim-nightly workflows rust-components release-check release-draft
+.PHONY: msrv sim-nightly workflows rust-components release release-sign release-check release-draft
 # Optimising build scripts and macros would only slow down a check.
 msrv: ## Check that the workspace compiles with the minimum Rust version in Cargo.toml.
 	@$(MAKE) --no-print-directory setup PACKAGES_OPTIONAL=
@@ -308,6 +309,20 @@ release-check:
 	@version="$$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml)"; \
 	test "$${TAG:-}" = "v$$version" || { echo "TAG must be v$$version, the version in Cargo.toml" >&2; exit 1; }; \
 	grep -qF "## [$$version]" CHANGELOG.md || { echo "CHANGELOG.md has no section \"## [$$version]\"" >&2; exit 1; }
+
+# The secret key that signs releases. `minisign -G` creates it.
+MINISIGN_KEY ?= $(HOME)/.minisign/minisign.key
+
+release: ## Build the package, the tarball and the SBOM in dist/, and sign their checksums with MINISIGN_KEY=FILE.
+	@test -r "$(MINISIGN_KEY)" || { echo "no signing key at $(MINISIGN_KEY); create one with minisign -G, or set MINISIGN_KEY" >&2; exit 1; }
+	@test -z "$$(git status --porcelain 2>/dev/null)" || { echo "the working tree has uncommitted changes" >&2; exit 1; }
+	@$(MAKE) --no-print-directory release-check dist release-sign PACKAGES_OPTIONAL=minisign \
+	  TAG="v$$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml)"
+
+# Signs the checksums in dist/. The signed comment names the package, which shows a downgrade to whoever verifies it.
+release-sign:
+	cd dist && sha256sum -c SHA256SUMS
+	minisign -S -s "$(MINISIGN_KEY)" -m dist/SHA256SUMS -t "$$(basename dist/*.deb .deb)"
 
 # Uploads dist/ as a draft release of TAG, with the GitHub CLI.
 release-draft: release-check
@@ -356,20 +371,21 @@ deny-tool:
 	  $(CARGO) install cargo-deny --version $(DENY_VERSION) --locked --quiet --debug --root "$(TOOLS)"; \
 	}
 
-install: setup ## Install the binary, manual pages, shell completions and systemd unit under PREFIX.
+install: setup ## Install the binary, manual, manual pages, shell completions and systemd units under PREFIX.
 	$(CARGO) build --profile $(PROFILE) --locked -p vatra
 	install -D -s -m 755 $(OUT)/$(PROFILE)/vatra "$(DESTDIR)$(PREFIX)/bin/vatra"
 	install -D -m 644 deploy/sysusers.conf "$(DESTDIR)$(PREFIX)/lib/sysusers.d/vatra.conf"
 	@vatra=$(OUT)/$(PROFILE)/vatra; lib="$(DESTDIR)$(PREFIX)/lib"; share="$(DESTDIR)$(PREFIX)/share"; \
 	install -d -m 755 "$$lib/systemd/system" "$$share/man/man1" "$$share/bash-completion/completions" \
 	  "$$share/zsh/site-functions" "$$share/fish/vendor_completions.d"; \
-	sed 's|@PREFIX@|$(PREFIX)|' deploy/vatra@.service > "$$lib/systemd/system/vatra@.service"; \
+	for unit in deploy/*.service deploy/*.timer; do sed 's|@PREFIX@|$(PREFIX)|' "$$unit" > "$$lib/systemd/system/$${unit#*/}"; done; \
+	find docs -type f -printf '%P\n' | while read -r page; do install -D -m 644 "docs/$$page" "$$share/doc/vatra/manual/$$page"; done; \
 	$$vatra man --out "$$share/man/man1"; \
 	$$vatra completions bash > "$$share/bash-completion/completions/vatra"; \
 	$$vatra completions zsh > "$$share/zsh/site-functions/_vatra"; \
 	$$vatra completions fish > "$$share/fish/vendor_completions.d/vatra.fish"
 
-dist: ## Build a Debian package, its SBOM and checksums in dist/.
+dist: ## Build a Debian package, a tarball, the SBOM and checksums in dist/.
 	@deploy/package.sh
 
 image: dist ## Build the package and a container image for Docker and Podman.

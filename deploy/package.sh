@@ -1,9 +1,10 @@
 #!/usr/bin/env bash
 # Builds the binary release artefacts in dist/. Run by `make dist`.
 #
-#   vatra_VERSION_ARCH.deb   binary, manual pages, completions, systemd units and their service user
+#   vatra_VERSION_ARCH.deb   binary, manual, manual pages, completions, systemd units and their service user
+#   vatra_VERSION_ARCH.tar.gz  the same files, for /usr/local on other distributions
 #   vatra_VERSION.cdx.json   CycloneDX SBOM of the binary
-#   SHA256SUMS               checksums of both files
+#   SHA256SUMS               checksums of these files
 #
 # The build is reproducible: the same commit and toolchain produce byte-identical files. All timestamps are set to the
 # commit time, and the binary contains no paths from the build host.
@@ -35,10 +36,7 @@ build=$("$tree/usr/bin/vatra" --version | cut -d ' ' -f 2)
 version=${build/+/+$(date -u -d "@$SOURCE_DATE_EPOCH" +%Y%m%d.%H%M).}
 architecture=$(dpkg --print-architecture)
 
-# Adapt file locations and formats to Debian conventions.
-gzip -9n "$share"/man/man1/*.1
-mkdir -p "$share/zsh" "$share/doc/vatra/examples"
-mv "$share/zsh/site-functions" "$share/zsh/vendor-completions"
+mkdir "$share/doc/vatra/examples"
 gzip -9nc CHANGELOG.md > "$share/doc/vatra/changelog.gz"
 install -m 644 deploy/nftables.conf deploy/vatra.rules.yml deploy/grafana.json "$share/doc/vatra/examples/"
 {
@@ -47,6 +45,17 @@ install -m 644 deploy/nftables.conf deploy/vatra.rules.yml deploy/grafana.json "
   python3 deploy/sbom.py licences
 } > "$share/doc/vatra/copyright"
 
+rm -rf dist
+mkdir dist
+cp -a "$tree/usr" "$tree/local"
+sed -i 's|\([=:]\)/usr/|\1/usr/local/|' "$tree"/local/lib/systemd/system/*
+tar --create --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$SOURCE_DATE_EPOCH" --directory "$tree" \
+  --transform "s|^local|vatra-$version|" local | gzip -9n > "dist/vatra_${version}_$architecture.tar.gz"
+rm -r "$tree/local"
+
+# Adapt file locations and formats to Debian conventions.
+gzip -9n "$share"/man/man1/*.1
+mv "$share/zsh/site-functions" "$share/zsh/vendor-completions"
 mkdir "$tree/DEBIAN"
 install -m 755 deploy/debian/postinst deploy/debian/prerm "$tree/DEBIAN/"
 (cd "$tree" && find usr -type f -print0 | sort -z | xargs -0 md5sum > DEBIAN/md5sums)
@@ -55,8 +64,6 @@ size=$(find "$tree/usr" -type f -printf '%s\n' | awk '{ bytes += $1 } END { prin
 sed -e "s/@VERSION@/$version/" -e "s/@ARCHITECTURE@/$architecture/" \
   -e "s/@GLIBC@/${glibc#GLIBC_}/" -e "s/@SIZE@/$size/" deploy/debian/control > "$tree/DEBIAN/control"
 
-rm -rf dist
-mkdir dist
 dpkg-deb --root-owner-group --build "$tree" "dist/vatra_${version}_$architecture.deb" >/dev/null
 python3 deploy/sbom.py sbom "$build" > "dist/vatra_$version.cdx.json"
 (cd dist && sha256sum -- * > SHA256SUMS && cat SHA256SUMS)
