@@ -3,6 +3,7 @@
 //! Each scenario has its own module and runs in a fresh [`Lab`]. The `figure` module defines the measurements and their
 //! targets.
 
+mod access;
 mod attachment;
 mod callers;
 mod concurrency;
@@ -59,6 +60,10 @@ pub enum Scenario {
     Console,
     /// Latency of flash alerts behind a 16 MiB attachment on a 256 kbit/s link.
     Attachment,
+    /// Latency of the first alert to a new audience of 13 members on a 256 kbit/s link.
+    Announcement,
+    /// Latency of a request with a console session, relative to a token.
+    Session,
     /// TAXII pages, webhooks, and bulk import with 100 sinks or with sealing.
     Outputs,
     /// List throughput for restricted alerts, optionally against a baseline binary.
@@ -168,6 +173,14 @@ impl Bench<'_> {
         if scenario.includes(Scenario::Attachment) {
             println!("attachment: 2 nodes, 256 kbit/s, flash alerts behind a 16 MiB file");
             figures.extend(attachment::measure(self.options.dir.as_deref())?);
+        }
+        if scenario.includes(Scenario::Announcement) {
+            println!("announcement: 2 nodes, 256 kbit/s, 13 readers");
+            figures.extend(access::measure_announcement(self.options.dir.as_deref())?);
+        }
+        if scenario.includes(Scenario::Session) {
+            println!("session: alternating requests with a session and a token");
+            figures.extend(self.with_lab(&MEMBERS[..1], |lab| access::measure_session(lab))?);
         }
         if scenario.includes(Scenario::Outputs) {
             println!("outputs: TAXII, webhooks and 100 sinks with {} alerts", self.options.alerts);

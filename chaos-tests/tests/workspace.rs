@@ -31,7 +31,18 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("vatra-sinks", &["vatra-model", "vatra-api-types", "vatra-stream", "vatra-store"]),
     ("vatra-client", &["vatra-model", "vatra-api-types"]),
     ("vatra-sources", &["vatra-model", "vatra-api-types", "vatra-client", "vatra-formats", "vatra-sinks"]),
-    ("vatra-api", &["vatra-model", "vatra-api-types", "vatra-client", "vatra-sinks", "vatra-formats", "vatra-stream", "vatra-store"]),
+    (
+        "vatra-api",
+        &[
+            "vatra-model",
+            "vatra-api-types",
+            "vatra-client",
+            "vatra-sinks",
+            "vatra-formats",
+            "vatra-stream",
+            "vatra-store",
+        ],
+    ),
     (
         "vatra-node",
         &[
@@ -98,6 +109,8 @@ const HEAVY_DEPENDENCIES: &[(&str, &str)] = &[
     ("reqwest", "vatra-client"),
     ("libp2p-core", "vatra-transport"),
     ("hpke", "vatra-seal"),
+    ("age", "vatra-node"),
+    ("openidconnect", "vatra-api"),
     ("chacha20poly1305", "vatra-seal"),
     ("openraft", "vatra-site"),
     ("async-nats", "vatra-sinks"),

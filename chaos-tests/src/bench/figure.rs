@@ -117,6 +117,12 @@ pub enum Figure {
     AttachmentUpload,
     /// Maximum time from publishing a flash alert until it is stored at a node that is receiving that attachment.
     FlashBehindAttachment,
+    /// Latency of the first alert to an audience of 13 members at 256 kbit/s, including its key announcement.
+    NewAudience,
+    /// Latency of the next alert to that audience.
+    KnownAudience,
+    /// Median latency of a request with a session, divided by that with a token.
+    SessionRatio,
     /// Bulk import rate of alerts with indicators, until they are durable.
     SearchImportRate,
     /// Ratio of that rate to the rate of the baseline binary.
@@ -304,6 +310,9 @@ impl Figure {
             Figure::FlashBehindAttachment => {
                 ("attachment", "flash behind it at 256 kbit/s, max", "ms", Some(AtMost(3_000.0)), None)
             }
+            Figure::NewAudience => ("announcement", "first alert to 13 readers", "ms", Some(AtMost(3_000.0)), None),
+            Figure::KnownAudience => ("announcement", "second alert", "ms", None, None),
+            Figure::SessionRatio => ("session", "latency with a session / a token", "x", Some(AtMost(1.1)), None),
             Figure::SearchImportRate => ("search", "import, until durable", "alerts/s", None, None),
             Figure::SearchImportRatio => ("search", "import rate / baseline", "x", Some(AtLeast(0.85)), None),
             Figure::IndexCatchUp => ("search", "end of import -> index complete", "s", None, None),

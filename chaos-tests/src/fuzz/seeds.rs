@@ -4,7 +4,9 @@ use sha2::{Digest, Sha256};
 use vatra_bundle::{BundleId, BundleWriter, ImportCounts, Manifest, Receipt};
 use vatra_model::certificate::{NodeCertificate, SignedCertificate};
 use vatra_model::change::{Change, Create, Edit, IdSource, LogOpen, Op, RecordKind, Seen, Source, Value, record_id};
-use vatra_model::charter::{SealingPublicKey, Charter, CharterEpoch, CharterMember, MemberRole, Revocation, SignedEpoch};
+use vatra_model::charter::{
+    Charter, CharterEpoch, CharterMember, MemberRole, Revocation, SealingPublicKey, SignedEpoch,
+};
 use vatra_model::pack::Packer;
 use vatra_model::wire::{
     Beacon, EntriesFrame, FrontierDigest, Hello, LogDescriptor, Message, Neighbour, Run, SignedBeacon, Want,
@@ -300,4 +302,12 @@ pub(super) fn content_key() -> ContentKey {
 pub(super) fn sealed() -> Vec<Vec<u8>> {
     let key = content_key();
     vec![key.announcement().encode(), key.seal(&mut Packer::new(), &changes()[0].encode())]
+}
+
+/// The seeds contain one example of each message, so they also pin the wire format of link protocol 4.
+#[test]
+fn messages_match_golden_file() {
+    let encoded = messages().into_iter().map(|message| hex::encode(vatra_model::codec::encode(&message)) + "\n");
+    let actual: String = encoded.collect();
+    assert!(actual == include_str!("../../golden/messages-v4.hex"), "the encoding has changed:\n{actual}");
 }

@@ -148,7 +148,8 @@ impl Node {
         Ok(String::from_utf8_lossy(&fs::read(&self.log).with_context(|| self.log.display().to_string())?).into_owned())
     }
 
-    pub(super) fn start(&mut self, binary: &Path) -> anyhow::Result<()> {
+    /// Starts the node without waiting for its API.
+    pub fn start(&mut self, binary: &Path) -> anyhow::Result<()> {
         let Some((program, arguments)) = self.launcher.split_first() else {
             return self.start_with(Command::new(binary));
         };

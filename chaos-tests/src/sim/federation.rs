@@ -143,7 +143,7 @@ impl Federation {
         let keys = (self.roots[index].root_key(), public_key(&sealing));
         self.next_epoch(|epoch| {
             for listed in epoch.members.iter_mut().filter(|listed| listed.code == cut.member) {
-                (listed.root, listed.sealing) = keys;
+                (listed.root, listed.sealing) = keys.clone();
             }
             epoch.cuts = vec![cut];
         });

@@ -6,6 +6,7 @@ use std::fs;
 use anyhow::ensure;
 use chaos_tests::corpus::Corpus;
 use chaos_tests::lab::{CommandOutput, Lab, text};
+use serde_json::json;
 
 const SECONDS_MAX: u64 = 20;
 
@@ -160,4 +161,73 @@ fn member_rotates_and_revokes_own_node_keys_unilaterally() -> anyhow::Result<()>
     ensure!(output.contains("pl-1 of PL") && output.contains("is revoked"), "{output}");
     countries.wait_epoch(&[0, 1], 2)?;
     Ok(())
+}
+
+#[test]
+fn root_key_on_another_machine_certifies_rotates_rekeys_and_revokes() -> anyhow::Result<()> {
+    let mut countries = found_federation()?;
+    let exposed =
+        |countries: &Countries| anyhow::Ok(countries.run("doctor --dir @ua-1")?.stdout.contains("ua-keys/root.key"));
+    ensure!(exposed(&countries)?);
+    fs::create_dir(countries.path("safe"))?;
+    fs::rename(countries.path("ua-keys"), countries.path("safe/ua-keys"))?;
+    ensure!(!exposed(&countries)?);
+    let sign = |countries: &Countries, name: &str| {
+        countries.run_ok(&format!("member sign @{name} --member @safe/ua-keys --out @{name}.signed --json"))?.json()
+    };
+    let sealed = json!({
+        "kind": "threat", "title": "Sealed", "severity": "severe", "sectors": ["energy"], "tlp": "red", "audience": ["UA"],
+    });
+    let arrives = |countries: &Countries, from: usize, to: usize| {
+        let id = countries.lab.client(from).publish(&sealed)?.id;
+        countries
+            .lab
+            .wait_until(SECONDS_MAX, "the sealed alert", || countries.lab.client(to).has_alert(&id))
+            .map(|_| id)
+    };
+
+    let (mesh, api) = countries.lab.addresses(3);
+    let init = format!(
+        "node init --request @new --code UA --node ua-2 --dir @ua-2 --mesh {mesh} --api {api} --charter @baltic"
+    );
+    let fingerprint = countries.run_ok(&format!("{init} --json"))?.json()?["fingerprint"].take();
+    countries.expect_error("member sign @new --member @lt-keys --out @wrong", "contains the keys of LT")?;
+    countries.expect_error("node accept @new --dir @ua-2", "is not a signed request")?;
+    assert_eq!(sign(&countries, "new")?["fingerprint"], fingerprint);
+    countries.run_ok("node accept @new.signed --dir @ua-2")?;
+    countries.run_ok("node key add @safe/ua-keys/sealing.key --dir @ua-2")?;
+    let second = countries.lab.adopt("ua-2", "UA", &countries.lab.dir().join("ua-2"))?;
+    countries.lab.start(second)?;
+    let old = arrives(&countries, second, 0)?;
+
+    // A revocation that was requested before the node's last entry would retract that entry.
+    countries.lab.node_mut(second).stop()?;
+    countries.run_ok("node rotate-key --force --request @stale --dir @ua-2")?;
+    countries.lab.start(second)?;
+    let later = arrives(&countries, second, 0)?;
+    countries.lab.node_mut(second).stop()?;
+    sign(&countries, "stale")?;
+    countries.expect_error("node accept @stale.signed --dir @ua-2", "has run since the request")?;
+    countries.run_ok("node rotate-key --force --request @rotate --dir @ua-2")?;
+    countries.expect_error("node accept @stale.signed --dir @ua-2", "not the response to the latest request")?;
+    sign(&countries, "rotate")?;
+    countries.run_ok("node accept @rotate.signed --dir @ua-2")?;
+    countries.lab.start(second)?;
+    arrives(&countries, second, 0)?;
+    ensure!(countries.lab.client(0).has_alert(&old)? && countries.lab.client(0).has_alert(&later)?);
+
+    countries.run_ok("member rekey --request @rekey --dir @ua-1")?;
+    let key = text(&sign(&countries, "rekey")?, "sealing_key");
+    countries.lab.cli(0).run(["node", "key", "add", &key])?.expect_code(0)?;
+    countries.run_ok("node accept @rekey.signed --dir @ua-1")?;
+    countries.lab.wait_until(SECONDS_MAX, "the new sealing key at the node that lacks it", || {
+        Ok(countries.lab.client(second).status()?["issues"].to_string().contains("sealing-key"))
+    })?;
+    arrives(&countries, 1, 0)?;
+
+    countries.run_ok("node revoke ua-2 --request @revoke --dir @ua-1")?;
+    ensure!(sign(&countries, "revoke")?["effects"].to_string().contains("of node ua-2"));
+    countries.expect_error("node accept @rekey.signed --dir @ua-1", "no revocation or sealing key that is new")?;
+    ensure!(countries.run_ok("node accept @revoke.signed --dir @ua-1")?.stdout.contains("revoked key"));
+    countries.wait_links(&[0, 1, 2], 2)
 }

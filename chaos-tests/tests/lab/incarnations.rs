@@ -98,11 +98,10 @@ fn corrupt_backup_is_rejected_without_side_effects() -> anyhow::Result<()> {
     lab.node_mut(0).stop()?;
     let backup = lab.dir().join("backup");
     lab.cli(0).run(["node", "backup", "--to", &text(&backup)])?.expect_code(0)?;
-    let data = backup.join("store/store.redb");
-    let mut bytes = fs::read(&data)?;
+    let mut bytes = fs::read(&backup)?;
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;
-    fs::write(&data, bytes)?;
+    fs::write(&backup, bytes)?;
     let files = || -> std::io::Result<std::collections::BTreeSet<_>> {
         fs::read_dir(lab.node(0).dir())?.map(|item| Ok(item?.file_name())).collect()
     };

@@ -1,9 +1,11 @@
 //! Process tests: real nodes run as separate processes and are subjected to user actions and faults.
 
+mod access;
 mod attachments;
 mod attention;
 mod audit;
 mod automerge_boundary;
+mod backups;
 mod bad_input;
 mod blocklists;
 mod chaos;
@@ -14,6 +16,7 @@ mod clocks;
 mod concurrent_edits;
 mod cuts;
 mod deletion;
+mod deployment;
 mod erasure;
 mod exercises;
 mod failing_disk;

@@ -99,10 +99,21 @@ fn ensure_private_is_safe(lab: &Lab, lines: &[&str]) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Copies the store of `ua-1` into the new directory `to`, which belongs to root.
+fn copy_store(lab: &Lab, to: &str) -> anyhow::Result<()> {
+    let store = path(lab, to).join("store");
+    fs::create_dir_all(&store)?;
+    ["FORMAT", "store.redb"]
+        .iter()
+        .try_for_each(|name| fs::copy(path(lab, "ua-1/store").join(name), store.join(name)).map(drop))?;
+    Ok(())
+}
+
 #[test]
 fn root_does_not_follow_paths_in_node_configuration() -> anyhow::Result<()> {
     let Some(lab) = lab_of_user()? else { return Ok(()) };
-    succeed(&lab, &["node backup --dir @ua-1 --to @backup", "node backup --dir @ua-1 --to @private/backup"])?;
+    succeed(&lab, &["node backup --dir @ua-1 --to @backup"])?;
+    copy_store(&lab, "private/backup")?;
     let (dir, file) = (path(&lab, "ua-1"), path(&lab, "ua-1/node.toml"));
     let original = fs::read_to_string(&file)?;
     // In the second round, the directory belongs to root, and only its files belong to the user.
@@ -137,7 +148,7 @@ fn root_does_not_follow_links_of_node_user() -> anyhow::Result<()> {
     let Some(mut lab) = lab_of_user()? else { return Ok(()) };
     let (private, secret) = (path(&lab, "private"), path(&lab, "private/secret"));
     // A copy that root has made of the node directory contains the user's links, but now they belong to root.
-    succeed(&lab, &["node backup --dir @ua-1 --to @copy"])?;
+    copy_store(&lab, "copy")?;
     symlink(&secret, path(&lab, "copy/store/LOCK"))?;
     ensure_private_is_safe(&lab, &["node restore --dir @ua-1 --from @copy"])?;
 
@@ -235,7 +246,7 @@ fn operator_files_stay_with_root_and_node_files_with_user() -> anyhow::Result<()
         for (name, owner) in [("ua-1", USER), ("state", USER), ("private", 0), ("members", 0)] {
             ensure_owner(&path(&lab, name), owner)?;
         }
-        ensure!(fs::metadata(path(&lab, "private/stopped/store/FORMAT"))?.mode() & 0o7777 == 0o600);
+        ensure!(fs::metadata(path(&lab, "private/stopped"))?.mode() & 0o7777 == 0o600);
     }
     Ok(())
 }

@@ -3,6 +3,7 @@
 use anyhow::Result;
 use chaos_tests::lab::{Lab, LabConfig};
 use serde_json::{Value, json};
+use vatra_client::reqwest::Method;
 
 use crate::erasure::vatra;
 
@@ -54,4 +55,31 @@ fn full_quota_is_reported_at_both_ends_and_survives_repair() -> Result<()> {
     lab.client(UA).publish(&alert("minor"))?;
     assert!(!has_finding(&lab, UA, "quota-reached")?);
     lab.wait_alert_count(count + 2, 30).map(drop)
+}
+
+#[test]
+fn key_announcements_count_before_they_are_signed() -> Result<()> {
+    let members = ["UA", "LT", "CA", "DE", "DK", "EE", "FR", "GB", "IT"];
+    let mut lab = Lab::new(&LabConfig::of(&members))?;
+    [UA, LT].into_iter().try_for_each(|node| lab.start(node).map(drop))?;
+    lab.amend_charter("quota", &["2MiB"])?;
+    // 128 audiences need 2 MiB of announcements, but only 40 KiB for their alerts.
+    let line = |subset: usize| {
+        let others = members.iter().enumerate().filter(|(index, _)| *index < 2 || subset >> (index - 2) & 1 == 1);
+        let audience = Vec::from_iter(others.map(|(_, code)| code));
+        let alert = json!({
+            "kind": "outage", "title": "Grid", "severity": "minor", "sectors": ["energy"], "tlp": "amber", "audience": audience,
+        });
+        format!("{alert}\n")
+    };
+    lab.client(UA).send(
+        Method::POST,
+        "/api/v1/alerts/bulk",
+        "application/x-ndjson",
+        String::from_iter((0..128).map(line)).into(),
+    )?;
+    lab.client(UA).publish(&alert("extreme"))?;
+    let accepted = lab.client(UA).alert_count()?;
+    assert!((2..128).contains(&accepted), "{accepted} alerts were accepted");
+    lab.wait_until(30, "all accepted alerts", || Ok(lab.client(LT).alert_count()? == accepted)).map(drop)
 }

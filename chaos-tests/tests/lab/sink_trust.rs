@@ -8,6 +8,7 @@ use chaos_tests::lab::text;
 use serde_json::{Value, json};
 use vatra_client::reqwest::Method;
 
+use crate::backups;
 use crate::site_lab::{SECONDS_MAX, SiteLab, alert, has_seen, put_sink};
 
 #[test]
@@ -172,15 +173,23 @@ fn sink_secrets_are_in_no_file_or_backup() -> anyhow::Result<()> {
         let used = Vec::from_iter(bytes.chunks(512).filter(|block| *block != [0; 512])).concat();
         Ok(used.windows(marker.len()).filter(|window| *window == marker).count())
     }
+    if !chaos_tests::prerequisites::has_programs(backups::TOOLS) {
+        return Ok(());
+    }
     let site = SiteLab::start(1)?;
+    backups::add_recipient(&site.lab, 0)?;
     let sink = json!({
         "kind": "email", "url": "smtp://127.0.0.1:2525", "tlp": "green", "from": "a@cert.example",
         "to": ["b@cert.example"], "secrets": ["user:MARKER-PASSWORD"],
     });
     site.client(0).json(Method::PUT, "/api/v1/subscriptions/mail", &json!({"sink": sink}))?.expect_status(200)?;
     site.back_up(0, "with-sink")?;
-    let (with_sink, readable) = (site.lab.dir().join("with-sink"), b"smtp://127.0.0.1:2525");
-    assert!(count_in(&with_sink, readable)? > 0, "the search finds the part of a sink that is not secret");
+    let (with_sink, readable) = (backups::extract(&site.lab, "with-sink")?, b"smtp://127.0.0.1:2525");
+    // The audit log, which a backup includes, keeps the receiver's address on purpose.
+    let count_in_state = |backup: &std::path::Path| -> anyhow::Result<usize> {
+        Ok(count_in(&backup.join("store"), readable)? + count_in(&backup.join("site-state"), readable)?)
+    };
+    assert!(count_in_state(&with_sink)? > 0, "the search finds the part of a sink that is not secret");
     assert_eq!(count_in(&with_sink, b"MARKER")? + count_in(site.lab.node(0).dir(), b"MARKER")?, 0);
 
     site.run(0, "sink remove mail")?;
@@ -188,7 +197,8 @@ fn sink_secrets_are_in_no_file_or_backup() -> anyhow::Result<()> {
     site.wait("a backup without any trace of the sink", || {
         let name = format!("without-sink-{}", attempts.next().unwrap_or(0));
         site.back_up(0, &name)?;
-        Ok(count_in(&site.lab.dir().join(name), readable)? + count_in(&site.path(0, "site-state"), readable)? == 0)
+        Ok(count_in_state(&backups::extract(&site.lab, &name)?)? + count_in(&site.path(0, "site-state"), readable)?
+            == 0)
     })
 }
 

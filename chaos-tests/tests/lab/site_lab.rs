@@ -106,6 +106,8 @@ impl SiteLab {
 
     /// Restarts a node without its sealing key.
     pub(crate) fn make_relay_only(&mut self, index: usize) -> anyhow::Result<()> {
+        let config = self.path(index, "node.toml");
+        fs::write(&config, fs::read_to_string(&config)? + "\n[sealing]\nrelay_only = true\n")?;
         self.while_stopped(index, |site| Ok(fs::remove_dir_all(site.path(index, "sealing"))?))?;
         self.wait_for_group().map(drop)
     }
@@ -117,7 +119,7 @@ impl SiteLab {
         Ok(files.iter().filter(|path| path.exists()).try_for_each(fs::remove_file)?)
     }
 
-    /// Backs up a running node to the new directory `name`, and returns the command that restores the backup.
+    /// Backs up a running node to the new file `name`, and returns the command that restores the backup.
     pub(crate) fn back_up(&self, index: usize, name: &str) -> anyhow::Result<String> {
         let path = self.lab.dir().join(name).display().to_string();
         self.run(index, &format!("node backup --to {path}"))?;

@@ -72,10 +72,11 @@ fn compare_gossip(count: u64) {
 #[test]
 fn flash_alert_and_its_key_overtake_backlog_and_are_confirmed() {
     let mut world = with_absent_members(2, 2);
-    world.reshape(0, 1, Shape { delay_us: 100_000, rate: Some(8_000), ..Shape::NEAR });
+    world.reshape(0, 1, Shape { delay_us: 100_000, rate: Some(32_000), ..Shape::NEAR });
     world.isolate(&[1]);
     world.run_for(12_000);
-    // The alert's key is announced after 150 kB of other announcements, and before 400 kB of bulk entries.
+    // The alert's key is announced after 750 kB of other announcements, and before 400 kB of bulk entries. The whole
+    // backlog takes more than 35 s to transfer.
     for number in 0..128 {
         if number == 63 {
             let keys = world.nodes[0].site.sealing.clone();

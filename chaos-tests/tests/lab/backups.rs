@@ -1,0 +1,233 @@
+//! Backup archives: the loss of a machine, what a restore keeps, and damaged, forged and foreign archives.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::ensure;
+use chaos_tests::clients::run;
+use chaos_tests::lab::Lab;
+use chaos_tests::lab::receiver::Receiver;
+use chaos_tests::prerequisites::has_programs;
+use serde_json::{Value, json};
+use vatra_client::reqwest::Method;
+
+use crate::site_lab::{SiteLab, alert, has_seen};
+
+/// The programs with which an operator opens a backup without Vatra.
+pub(crate) const TOOLS: &[&str] = &["age", "age-keygen", "tar", "zstd"];
+
+/// Runs a shell script in `dir`, and returns its output.
+fn shell(dir: &Path, script: &str) -> anyhow::Result<String> {
+    run(Command::new("bash").args(["-eo", "pipefail", "-c", script]).current_dir(dir))
+}
+
+/// Creates the identity `backup.key` in the lab's directory, and makes it a recipient of the node's backups.
+pub(crate) fn add_recipient(lab: &Lab, node: usize) -> anyhow::Result<PathBuf> {
+    let recipient = shell(lab.dir(), "age-keygen -o backup.key; age-keygen -y backup.key")?;
+    let config = lab.node(node).dir().join("node.toml");
+    fs::write(&config, format!("{}\n[backup]\nrecipients = [{:?}]\n", fs::read_to_string(&config)?, recipient.trim()))?;
+    Ok(lab.dir().join("backup.key"))
+}
+
+/// Extracts the backup `name` in the lab's directory with the real age and tar, and returns the new directory.
+pub(crate) fn extract(lab: &Lab, name: &str) -> anyhow::Result<PathBuf> {
+    shell(lab.dir(), &format!("mkdir {name}.files; age -d -i backup.key {name} | tar --zstd -x -C {name}.files"))?;
+    Ok(lab.dir().join(format!("{name}.files")))
+}
+
+fn expect_error(site: &SiteLab, node: usize, command: &str, expected: &str) -> anyhow::Result<()> {
+    let stderr = site.lab.cli(node).run(command.split(' '))?.expect_code(1)?.stderr;
+    ensure!(stderr.contains(expected), "{command}: {stderr}");
+    Ok(())
+}
+
+#[test]
+fn lost_machine_is_restored_from_one_file_and_an_identity() -> anyhow::Result<()> {
+    if !has_programs(TOOLS) {
+        return Ok(());
+    }
+    let (mut site, receiver) = (SiteLab::start(1)?, Receiver::start()?);
+    let identity = add_recipient(&site.lab, 0)?;
+    let siem = site.token(0, "siem", "subscriber", "red")?;
+    site.add_sink(site.client(0), "soar", &receiver, "red")?;
+    site.run(0, "source add kev advisories --url http://127.0.0.1:9/kev.json")?;
+    let before = site.client(1).publish(&alert("Before", "red"))?.id;
+    site.wait("the sealed alert", || siem.has_alert(&before))?;
+    let restore = site.back_up(0, "backup")?;
+    site.lab.node_mut(0).kill()?;
+    fs::remove_dir_all(site.lab.node(0).dir())?;
+    let after = site.client(1).publish(&alert("After", "red"))?.id;
+
+    expect_error(&site, 0, &restore, "--identity")?;
+    site.run(0, &format!("{restore} --identity {}", identity.display()))?;
+    site.lab.start(0)?;
+    site.wait("both sealed alerts", || Ok(siem.has_alert(&before)? && siem.has_alert(&after)?))?;
+    site.wait("the approval of the sink", || Ok(site.run(0, "sink resume soar").is_ok()))?;
+    site.wait("the delivery", || Ok(has_seen(&receiver, "After")))?;
+    siem.post("/api/v1/sources/advisories/run?approve=true", &json!({}))?.expect_status(403)?;
+    let run = |query: &str| {
+        site.client(0).send_with(Method::POST, &format!("/api/v1/sources/advisories/run{query}"), &[], Vec::new())
+    };
+    run("")?.expect_status(409)?;
+    assert_eq!(run("?approve=true")?.expect_status(200)?["paused"], Value::Null);
+    site.run(0, "audit verify")?;
+    let audit = site.run(0, "audit export")?;
+    ensure!(["configureSink", "node restore"].iter().all(|action| audit.contains(action)), "{audit}");
+    Ok(())
+}
+
+#[test]
+fn restore_keeps_newer_revocations_and_audit_lines_and_survives_key_rotation() -> anyhow::Result<()> {
+    let mut site = SiteLab::start(1)?;
+    let [removed, revoked] = ["removed", "revoked"].map(|name| site.token(0, name, "subscriber", "red"));
+    let id = site.client(0).publish(&alert("Sealed", "red"))?.id;
+    site.wait("the alert at LT", || site.client(1).has_alert(&id))?;
+    let restore = site.back_up(0, "backup")?;
+    site.run(0, "token remove removed")?;
+    site.run(0, "token remove revoked --site")?;
+    site.while_stopped(0, |site| {
+        site.run(0, "node rotate-key --force --member KEYS")?;
+        site.run(0, &restore).map(drop)
+    })?;
+    for client in [removed?, revoked?] {
+        client.get("/api/v1/me")?.expect_status(401)?;
+    }
+    ensure!(site.client(0).has_alert(&id)? && site.run(0, "audit export")?.contains("revokeToken"));
+    let new = site.client(0).publish(&alert("After the rotation", "red"))?.id;
+    site.wait("the new alert", || site.client(1).has_alert(&new))?;
+
+    // The node loses its audit log and starts another. The restore joins the two.
+    site.lab.node_mut(0).stop()?;
+    fs::remove_dir_all(site.path(0, "audit"))?;
+    site.run(0, "token add --name newer --role subscriber")?;
+    site.run(0, &restore)?;
+    site.run(0, "audit verify")?;
+    let audit = site.run(0, "audit export")?;
+    ensure!(audit.find("publishAlert").is_some_and(|old| Some(old) < audit.find("newer")), "{audit}");
+    Ok(())
+}
+
+#[test]
+fn restore_repairs_a_partly_lost_directory() -> anyhow::Result<()> {
+    let mut site = SiteLab::start(1)?;
+    let id = site.client(0).publish(&alert("Sealed to the first key", "red"))?.id;
+    let first_key = fs::read_dir(site.path(0, "sealing"))?.next().transpose()?.map(|item| item.path());
+    site.run(0, "member rekey --member KEYS")?;
+    let reader = site.token(0, "reader", "subscriber", "red")?;
+    site.run(0, "token remove admin --site")?;
+    let restore = site.back_up(0, "backup")?;
+    site.lab.node_mut(0).stop()?;
+    fs::remove_dir_all(site.path(0, "store"))?;
+    first_key.into_iter().chain([site.path(0, "site-state")]).try_for_each(fs::remove_file)?;
+    site.run(0, &restore)?;
+    // An interrupted verification leaves this behind.
+    fs::create_dir_all(site.path(0, "backup.extracting/node"))?;
+    // `Lab::start` would wait for the revoked token to be accepted.
+    let binary = site.lab.binary().to_owned();
+    site.lab.node_mut(0).start(&binary)?;
+    site.wait("the alert", || Ok(reader.has_alert(&id).unwrap_or(false)))?;
+    site.client(0).get("/api/v1/me")?.expect_status(401)?;
+    ensure!(!site.path(0, "backup.extracting").exists());
+    Ok(())
+}
+
+#[test]
+fn damaged_forged_and_foreign_backups_change_nothing() -> anyhow::Result<()> {
+    if !has_programs(TOOLS) {
+        return Ok(());
+    }
+    let mut site = SiteLab::start(1)?;
+    let (identity, dir) = (add_recipient(&site.lab, 0)?, site.lab.dir().to_owned());
+    site.back_up(0, "good")?;
+    let verify = |name: &str| {
+        format!("node backup --verify --from {} --identity {}", dir.join(name).display(), identity.display())
+    };
+    ensure!(site.run(0, &verify("good"))?.starts_with("verified"));
+    let good = fs::read(dir.join("good"))?;
+    let mut flipped = good.clone();
+    flipped[good.len() / 2] ^= 1;
+    for (name, bytes) in [("flipped", &flipped[..]), ("short", &good[..good.len() - 1]), ("empty", &[])] {
+        fs::write(dir.join(name), bytes)?;
+    }
+    // Anybody who knows the recipient can encrypt an archive to it.
+    extract(&site.lab, "good")?;
+    shell(
+        &dir,
+        "age -d -i backup.key good | tar --zstd -t > names; echo '# edited' >> good.files/node.toml
+         tar --zstd -c -C good.files -T names | age -r $(age-keygen -y backup.key) -o edited",
+    )?;
+    (0..2).try_for_each(|node| site.lab.node_mut(node).stop().map(drop))?;
+    let snapshot = || {
+        shell(&dir, "find lab/ua-1 lab/lt-1 -type f -not -path '*/audit/*' -not -name LOCK | sort | xargs sha256sum")
+    };
+    let before = snapshot()?;
+    let restore =
+        |name: &str| format!("node restore --from {} --identity {}", dir.join(name).display(), identity.display());
+    for name in ["flipped", "short", "empty", "edited"] {
+        expect_error(&site, 0, &restore(name), "corrupt")?;
+        expect_error(&site, 0, &verify(name), "corrupt")?;
+    }
+    expect_error(&site, 1, &restore("good"), "belongs to node ua-1")?;
+    assert_eq!(snapshot()?, before);
+    Ok(())
+}
+
+#[test]
+fn scheduled_backups_need_no_admin_token_and_keep_the_newest() -> anyhow::Result<()> {
+    let site = SiteLab::start(1)?;
+    fs::remove_file(site.path(0, "admin.token"))?;
+    let dir = site.lab.dir().join("backups");
+    fs::create_dir(&dir)?;
+    let other = dir.join("ua-1-2-20200101000000000.age");
+    fs::write(&other, "another node")?;
+    let back_up = || site.run(0, &format!("node backup --to {} --keep 2 --verify", dir.display()));
+    let printed = [back_up()?, back_up()?, back_up()?];
+    ensure!(printed[2].contains("deleted 1") && fs::read_dir(&dir)?.count() == 3 && other.exists(), "{printed:?}");
+    Ok(())
+}
+
+#[test]
+fn node_without_sealing_keys_is_unhealthy_unless_it_is_relay_only() -> anyhow::Result<()> {
+    let mut site = SiteLab::start(1)?;
+    let restore = site.back_up(0, "backup")?;
+    let lacks_key = |site: &SiteLab| anyhow::Ok(site.client(0).status()?["issues"].to_string().contains("sealing-key"));
+    site.while_stopped(0, |site| Ok(fs::remove_dir_all(site.path(0, "sealing"))?))?;
+    ensure!(lacks_key(&site)? && site.client(0).status()?["healthy"] == false);
+    site.while_stopped(0, |site| site.run(0, &restore).map(drop))?;
+    ensure!(!lacks_key(&site)?);
+    site.make_relay_only(0)?;
+    site.while_stopped(0, |site| site.run(0, &restore).map(drop))?;
+    ensure!(!lacks_key(&site)? && !site.path(0, "sealing").exists(), "a restore must not give keys to a relay");
+    Ok(())
+}
+
+/// Pins the formats of the archive, the store, the charter, the site state, the audit log and the key files.
+#[test]
+fn golden_backup_of_version_0_1_restores() -> anyhow::Result<()> {
+    let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("golden");
+    let mut lab = Lab::empty(1, None)?;
+    let (dir, (mesh, api)) = (lab.dir().join("ua-1"), lab.addresses(0));
+    let [from, identity, to] =
+        [golden.join("node-0.1.age"), golden.join("node-0.1.identity"), dir.clone()].map(|it| it.display().to_string());
+    for command in [&["node", "backup", "--verify"][..], &["node", "restore"]] {
+        lab.vatra(command.iter().chain(&["--from", &from, "--identity", &identity, "--dir", &to]))?.expect_code(0)?;
+    }
+    let config = fs::read_to_string(dir.join("node.toml"))?;
+    let config = config.replace("127.0.0.1:4100", &mesh.to_string()).replace("127.0.0.1:4101", &api.to_string());
+    fs::write(dir.join("node.toml"), config)?;
+    let node = lab.adopt("ua-1", "UA", &dir)?;
+    lab.start(node)?;
+    for (command, expected) in [
+        ("alert list", "Open alert"),
+        ("alert list", "Sealed alert"),
+        ("contact list", "Duty desk"),
+        ("token list", "siem"),
+        ("sink list", "soar"),
+        ("audit verify", "verified"),
+    ] {
+        let printed = lab.cli(node).run(command.split(' '))?.stdout;
+        ensure!(printed.contains(expected), "{command}: {printed}");
+    }
+    Ok(())
+}
