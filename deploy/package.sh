@@ -57,7 +57,7 @@ rm -r "$tree/local"
 gzip -9n "$share"/man/man1/*.1
 mv "$share/zsh/site-functions" "$share/zsh/vendor-completions"
 mkdir "$tree/DEBIAN"
-install -m 755 deploy/debian/postinst deploy/debian/prerm "$tree/DEBIAN/"
+install -m 755 deploy/debian/postinst deploy/debian/prerm deploy/debian/postrm "$tree/DEBIAN/"
 (cd "$tree" && find usr -type f -print0 | sort -z | xargs -0 md5sum > DEBIAN/md5sums)
 glibc=$(objdump -T "$tree/usr/bin/vatra" | grep -o 'GLIBC_[0-9.]*' | sort -Vu | tail -n 1)
 size=$(find "$tree/usr" -type f -printf '%s\n' | awk '{ bytes += $1 } END { print int(bytes / 1024) }')
