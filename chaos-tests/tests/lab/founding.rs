@@ -149,6 +149,10 @@ fn member_rotates_and_revokes_own_node_keys_unilaterally() -> anyhow::Result<()>
     countries.lab.wait_alert_count(2, SECONDS_MAX)?;
     countries.lab.wait_converged(&[0, 1, 2], SECONDS_MAX)?;
     ensure!(countries.lab.client(2).has_alert(&old)?, "an alert signed with the old key was lost");
+    for node in ["ua-1", "lt-1", "pl-1"] {
+        let report = countries.run_ok(&format!("doctor --dir @{node}"))?.stdout;
+        ensure!(!report.contains("refusals"), "a routine rotation would fire VatraRefused at {node}: {report}");
+    }
 
     // PL's node key is stolen. PL revokes it with its root key, through another member's node.
     countries.expect_error(

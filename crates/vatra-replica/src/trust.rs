@@ -269,11 +269,13 @@ impl Trust {
 
     /// Verifies a beacon. Its node must be known, or the beacon must carry a certificate that the charter admits.
     ///
-    /// Returns `Ok(None)` for a beacon of an unknown node without a certificate. A later beacon will carry one.
+    /// Returns `Ok(None)` for a beacon of an unknown node without a certificate. A later beacon will carry one. It
+    /// does the same for a revoked key, because a correct peer relays its beacons until it learns of the revocation.
     ///
     /// # Errors
     ///
-    /// Returns [`Reject`] if the beacon is malformed, its signature is invalid, or its certificate is not admitted.
+    /// Returns [`Reject`] if the beacon is malformed, its signature is invalid, or its certificate is not admitted
+    /// for another reason.
     pub fn check_beacon(&self, signed: SignedBeacon) -> Result<Option<CheckedBeacon>, Reject> {
         let malformed = |detail: String| Reject::Malformed { what: "beacon", detail };
         let beacon = signed.beacon().map_err(|e| malformed(e.to_string()))?;
@@ -286,10 +288,11 @@ impl Trust {
         }
         let public = match (&certificate, self.nodes.get(&beacon.node)) {
             (_, Some(known)) => known.public.clone(),
-            (Some(certificate), None) => {
-                self.charter.admit(certificate)?;
-                self.public(&beacon.node).map_err(|e| malformed(e.to_string()))?
-            }
+            (Some(certificate), None) => match self.charter.admit(certificate) {
+                Ok(_) => self.public(&beacon.node).map_err(|e| malformed(e.to_string()))?,
+                Err(AdmitError::Revoked(_)) => return Ok(None),
+                Err(error) => return Err(error.into()),
+            },
             (None, None) => return Ok(None),
         };
         signed.verify(&public).map_err(|e| malformed(e.to_string()))?;

@@ -2,7 +2,7 @@
 
 use vatra_model::certificate::SignedCertificate;
 use vatra_model::charter::{Charter, MemberRole, Revocation, SealingPublicKey};
-use vatra_model::wire::{EntriesFrame, Message};
+use vatra_model::wire::{Beacon, EntriesFrame, Message, SignedBeacon};
 use vatra_model::{Class, Frontier, Seq};
 use vatra_replica::{Cost, Effect, Event, Input, ReceivedDescriptors, Reject, SentDescriptors, Trust};
 
@@ -67,6 +67,18 @@ fn revoked_node_cannot_publish_and_later_entries_are_rejected() {
     let effects = writer.act([Input::Charter { bytes: revoking.encode() }]);
     assert_eq!(rejected(&effects), 0);
     assert_eq!(rejected(&writer.publish(Class::Flash, 1)), 1);
+}
+
+#[test]
+fn beacon_of_revoked_key_is_ignored_and_beacon_of_non_member_is_rejected() {
+    let revocation = Revocation { name: String::new(), only_of: None, key: key(1), cut: Default::default() };
+    let node = Node::with_charter(0, next_epoch(&charter(3), 3, |epoch| epoch.revocations = vec![revocation]));
+    let check = |of| {
+        let beacon = Beacon { certificate: Some(certificate(of).encode()), ..bare_beacon(node.now.wall, of) };
+        node.replica.trust().check_beacon(SignedBeacon::sign(&beacon, &secret(of))).map(|checked| checked.is_some())
+    };
+    let results = [1, 2, 3].map(check);
+    assert!(matches!(results, [Ok(false), Ok(true), Err(Reject::Admit(_))]), "{results:?}");
 }
 
 #[test]
