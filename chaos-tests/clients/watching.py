@@ -16,7 +16,7 @@ import urllib.error
 import urllib.parse
 import urllib.request
 
-from beside_nats import SITES, Vatra, kill, free_ports, run, until
+from beside_nats import SITES, Vatra, alert, kill, free_ports, run, until
 
 DEPLOY = pathlib.Path(__file__).parents[2] / "deploy"
 RULES = DEPLOY / "vatra.rules.yml"
@@ -80,14 +80,14 @@ def dashboard_queries():
 def watch(prometheus, lab):
     until("all nodes are scraped", lambda: len(prometheus.query('up{job="vatra"} == 1')) == len(SITES))
     # rate() needs a sample of the counter from before the increase.
-    lab.publish(0)
+    lab.publish(alert(0))
     until("the first alert is counted", lambda: prometheus.query('vatra_api_answer_seconds_count{route="/api/v1/alerts"}'))
     for number in range(1, 20):
-        lab.publish(number)
+        lab.publish(alert(number))
     kill(lab.processes[-1])
 
     def active_alerts():
-        return {alert["labels"]["alertname"] for alert in prometheus.request("alerts")["alerts"]}
+        return {active["labels"]["alertname"] for active in prometheus.request("alerts")["alerts"]}
 
     until(f"alerts for the killed member: {EXPECTED}", lambda: EXPECTED <= active_alerts())
 
