@@ -147,8 +147,8 @@ fn check_incarnations(facts: &Facts, findings: &mut Findings) {
                  peers",
             format_incarnation(incarnation.number)
         );
-        let remedy = "no action needed if the store was repaired or restored, or the node was moved; otherwise check for a \
-             second node that uses this key";
+        let remedy = "no action needed if the store was repaired or restored, the node was moved, or its key was \
+             rotated; otherwise check for a second node that uses this key";
         findings.add(finding(Note, "incarnation", message, remedy).since(Some(incarnation.opened)));
     }
     check_duplicate_writer(facts, incarnation, findings);

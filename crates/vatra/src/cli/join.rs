@@ -202,10 +202,12 @@ fn accept(args: &AcceptArgs, target: &Target, out: &mut Printer) -> anyhow::Resu
     out.line(&format!("charter of {name}, epoch {}; members:", current.epoch))?;
     print_members(&current.members, out)?;
     if is_first {
-        let dir = dir.display();
+        let start = match dir.strip_prefix("/var/lib/vatra") {
+            Ok(name) if name.components().count() == 1 => format!("systemctl enable --now vatra@{}", name.display()),
+            _ => format!("vatra node run --dir {}", dir.display()),
+        };
         print::hint(&format!(
-            "confirm the fingerprints by telephone with at least one member that you know, then start the node: \
-                 vatra node run --dir {dir}"
+            "confirm the fingerprints by telephone with at least one member that you know, then start the node: {start}"
         ));
     }
     Ok(exit)

@@ -118,9 +118,9 @@ pub(super) fn run(command: &KeyCommand, target: &Target, out: &mut Printer) -> a
         exit = reload::apply(target)?;
     }
     let state = |key: [u8; 32]| match charter.knows_sealing_key(member, &key) {
-        true if charter.sealing_key(member) == Some(key) => "present",
+        true if charter.sealing_key(member) == Some(key) => "current",
         true => "replaced",
-        false => "not in the charter here",
+        false => "not in the charter",
     };
     let keys = sealing::node_keys(dir)?;
     let rows = keys.iter().map(|key| (hex::encode(key.public()), state(key.public())));
