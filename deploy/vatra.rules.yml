@@ -110,6 +110,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} keeps disconnecting or rejecting stream subscribers"
           description: "Check whether the SIEM or the duty desk's client has stalled. If there are too many subscribers, raise `limits.subscribers`."
+      # The metric is 0 on a node that has never been backed up, such as one that relies on file system snapshots.
+      - alert: VatraBackupOld
+        expr: time() - (vatra_backup_timestamp_seconds > 0) > 2 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "The latest backup of {{ $labels.instance }} was made {{ $value | humanizeDuration }} ago"
+          description: "Run `systemctl status vatra-backup@NAME.timer vatra-backup@NAME.service` on its host to see why backups have stopped."
       - alert: VatraSinkFails
         expr: vatra_sink_failing + vatra_sink_paused + vatra_sink_dead_letters > 0
         for: 10m

@@ -4,10 +4,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
 use chaos_tests::clients::run;
 use chaos_tests::lab::Lab;
 use chaos_tests::lab::receiver::Receiver;
+use chaos_tests::lab::wire::metric_sum;
 use chaos_tests::prerequisites::has_programs;
 use serde_json::{Value, json};
 use vatra_client::reqwest::Method;
@@ -42,6 +43,10 @@ fn expect_error(site: &SiteLab, node: usize, command: &str, expected: &str) -> a
     Ok(())
 }
 
+fn backup_timestamp(site: &SiteLab) -> anyhow::Result<u64> {
+    metric_sum(&site.client(0).get("/metrics")?.text, "vatra_backup_timestamp_seconds").context("no backup metric")
+}
+
 #[test]
 fn lost_machine_is_restored_from_one_file_and_an_identity() -> anyhow::Result<()> {
     if !has_programs(TOOLS) {
@@ -63,6 +68,7 @@ fn lost_machine_is_restored_from_one_file_and_an_identity() -> anyhow::Result<()
     site.run(0, &format!("{restore} --identity {}", identity.display()))?;
     site.lab.start(0)?;
     site.wait("both sealed alerts", || Ok(siem.has_alert(&before)? && siem.has_alert(&after)?))?;
+    ensure!(backup_timestamp(&site)? > 0, "the age of the restored backup is not monitored");
     site.wait("the approval of the sink", || Ok(site.run(0, "sink resume soar").is_ok()))?;
     site.wait("the delivery", || Ok(has_seen(&receiver, "After")))?;
     siem.post("/api/v1/sources/advisories/run?approve=true", &json!({}))?.expect_status(403)?;
@@ -105,6 +111,34 @@ fn restore_keeps_newer_revocations_and_audit_lines_and_survives_key_rotation() -
     site.run(0, "audit verify")?;
     let audit = site.run(0, "audit export")?;
     ensure!(audit.find("publishAlert").is_some_and(|old| Some(old) < audit.find("newer")), "{audit}");
+    Ok(())
+}
+
+#[test]
+fn old_backup_is_reported() -> anyhow::Result<()> {
+    let mut site = SiteLab::start(1)?;
+    let doctor = |site: &SiteLab| anyhow::Ok(site.lab.cli(0).run(["doctor", "--json"])?.stdout);
+    assert_eq!(backup_timestamp(&site)?, 0);
+    site.back_up(0, "first")?;
+    let made_at = backup_timestamp(&site)?;
+    ensure!(made_at.abs_diff(std::time::UNIX_EPOCH.elapsed()?.as_secs()) < 600, "{made_at}");
+    ensure!(!doctor(&site)?.contains("backup-old"));
+
+    let path = site.path(0, "latest-backup.json");
+    let mut record: Value = serde_json::from_slice(&fs::read(&path)?)?;
+    record["made_at"] = json!(vatra_model::WallMs((made_at - 49 * 3600) * 1000));
+    fs::write(&path, record.to_string())?;
+    // Neither the verification of an existing backup nor a failed backup counts.
+    let first = site.lab.dir().join("first");
+    site.run(0, &format!("node backup --verify --from {}", first.display()))?;
+    ensure!(site.back_up(0, "first").is_err());
+    ensure!(doctor(&site)?.contains("more than two days old"));
+
+    site.back_up(0, "second")?;
+    site.while_stopped(0, |site| site.run(0, "node rotate-key --force --member KEYS").map(drop))?;
+    ensure!(doctor(&site)?.contains("a node key that has been replaced"));
+    site.back_up(0, "third")?;
+    ensure!(!doctor(&site)?.contains("backup-old"));
     Ok(())
 }
 

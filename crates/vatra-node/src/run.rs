@@ -266,6 +266,7 @@ impl Node {
         let clock = Clock::start();
         let metrics = Arc::new(Metrics::register(registry));
         mesh_metrics::register(registry, mesh.clone());
+        registry.register_collector(Box::new(crate::maintenance::BackupCollector(config.dir.clone())));
         // Opening the core creates the fence, so check for it first.
         let ledger = ledger_file::load(&config.dir, fence_path(&config.dir).exists());
         let (mut core, store_id) = NodeCore::open(config, metrics.clone(), clock.now())?;

@@ -1,4 +1,4 @@
-//! Diagnostic rules for a node's configuration: exposed root keys, backup recipients and the expiry of tokens.
+//! Diagnostic rules for a node's configuration: exposed root keys, backups and the expiry of tokens.
 
 use vatra_api_types::Finding;
 use vatra_api_types::IssueSeverity::{Note, Warning};
@@ -7,9 +7,12 @@ use vatra_model::WallMs;
 use super::{FindingExt, finding};
 use crate::config::NodeConfig;
 use crate::config::keys::{self, Purpose};
+use crate::maintenance::LatestBackup;
 
 /// Time before its expiry from which a token is reported: 14 days.
 const EXPIRY_NOTICE_MS: u64 = 14 * 24 * 3_600_000;
+/// Age from which the latest backup is reported: 2 days, like the rule `VatraBackupOld`. The timer runs daily.
+const BACKUP_AGE_MAX_MS: u64 = 2 * 24 * 3_600_000;
 
 /// Returns a finding for each root key near the node directory that this process can still read.
 pub fn exposed_root_keys(config: &NodeConfig) -> Vec<Finding> {
@@ -32,6 +35,16 @@ pub(crate) fn review(config: &NodeConfig, now: WallMs) -> Vec<Finding> {
         let message = "backups are encrypted only to the node's key, so they are useless if this machine is lost";
         let remedy = "create a key with `age-keygen` on another machine, and add its public key to backup.recipients";
         findings.push(finding(Note, "backup-recipient", message, remedy));
+    }
+    if let Some(LatestBackup { node, made_at }) = LatestBackup::read(&config.dir) {
+        let remedy = "run `vatra node backup`; if backups are scheduled, see `systemctl status vatra-backup@NAME`";
+        if node != config.certificate.certificate().key {
+            let message = format!("the latest backup, from {made_at}, contains a node key that has been replaced");
+            findings.push(finding(Note, "backup-old", message, remedy));
+        } else if made_at.plus(BACKUP_AGE_MAX_MS) < now {
+            let message = format!("the latest backup, from {made_at}, is more than two days old");
+            findings.push(finding(Note, "backup-old", message, remedy));
+        }
     }
     for token in &config.api.tokens {
         let Some(at) = token.expires.filter(|at| *at <= now.plus(EXPIRY_NOTICE_MS)) else { continue };

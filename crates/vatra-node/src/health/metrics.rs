@@ -268,7 +268,8 @@ mod tests {
     use super::*;
 
     /// Prefixes of documented metrics that this test does not cover, such as those of the transport and the API.
-    const EXCLUDED_PREFIXES: [&str; 8] = [
+    const EXCLUDED_PREFIXES: [&str; 9] = [
+        "vatra_backup_",
         "vatra_mesh_",
         "vatra_link_transport",
         "vatra_api_",

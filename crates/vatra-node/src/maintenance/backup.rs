@@ -5,6 +5,7 @@
 
 mod archive;
 mod files;
+mod latest;
 mod repair;
 mod restore;
 
@@ -26,6 +27,8 @@ pub use self::archive::Manifest;
 use self::archive::is_inside;
 use self::files::Location::{Configured, Named};
 use self::files::{copy_store, display_path, exchange, list_files, remove_dir, sibling_path, sync_parent};
+pub use self::latest::record_backup;
+pub(crate) use self::latest::{BackupCollector, LatestBackup};
 pub use self::repair::{RepairOutcome, StoreOwner, rebuild, repair};
 pub(crate) use self::repair::{check_space, earlier_repair};
 pub use self::restore::{BackupSource, restore_archive, verify_backup};
@@ -61,6 +64,8 @@ pub struct Restoration {
     pub installed: Vec<String>,
     /// The names of the tokens that the backup has and the node does not, usually because they were revoked since.
     pub omitted_tokens: Vec<String>,
+    /// Whether the directory had no node, as on a new machine.
+    pub is_new: bool,
 }
 
 /// Writes a consistent snapshot of a running node's store next to it, for [`back_up_snapshot`]. Replaces any earlier

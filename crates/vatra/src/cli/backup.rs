@@ -106,6 +106,10 @@ pub(crate) fn backup(args: &BackupArgs, target: &Target, out: &mut Printer) -> a
     let source = BackupSource { file: &file, identity: args.identity.as_deref() };
     let verify = || with_progress("rows", |progress| maintenance::verify_backup(&args.dir, source, progress));
     let (verified, entries) = args.verify.then(verify).transpose()?.unzip();
+    // The backup is good even if the node's disk is full or read-only.
+    if let Some(Err(error)) = created.as_ref().map(|manifest| maintenance::record_backup(&args.dir, manifest)) {
+        print::warning(&format!("failed to record the time of the backup: {error:#}"));
+    }
     let Manifest { node, name, member, federation, made_at, .. } =
         created.or(verified).context("--from requires --verify")?;
     // Delete old backups only now that the new one is known to be good.
@@ -192,6 +196,9 @@ pub(crate) fn restore(args: &RestoreArgs, out: &mut Printer) -> anyhow::Result<E
     }
     if restored.installed.iter().any(|name| name == TOKENS_FILE) {
         print::warning("tokens that were revoked after the backup may be valid again; review `vatra token list`");
+    }
+    if restored.is_new {
+        print::note("the audit log ends at the time of the backup; later lines exist only where they were forwarded");
     }
     if out.is_json() {
         out.json(&json!({

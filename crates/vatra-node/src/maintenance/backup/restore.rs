@@ -16,6 +16,7 @@ use vatra_store::{StoreLock, create_private_dir, replace_file};
 use super::archive::{self, Manifest, is_inside};
 use super::files::Location::Configured;
 use super::files::{copy_store, display_path, exchange, remove_dir, sibling_path, sync, sync_parent};
+use super::latest::{LatestBackup, record_backup};
 use super::{BACKUP_INBOX, BACKUP_STORE, Restoration, STATE_FILES, check_store_owner, prepare, without_copy_path};
 use crate::config::backup_keys::node_identities;
 use crate::config::directory::lock_files;
@@ -171,6 +172,10 @@ pub fn restore_archive(dir: &Path, source: BackupSource<'_>, now: WallMs) -> any
     if crate::audit::restore(dir, &archived.dir, now).context("failed to restore the audit log")? {
         installed.push("audit log".to_owned());
     }
+    // Without a record, nothing would report that backups have not resumed on a new machine.
+    if LatestBackup::read(dir).is_none() {
+        record_backup(dir, &manifest)?;
+    }
 
     let staged = sibling_path(&store.path, "restoring");
     remove_dir(&staged)?;
@@ -180,7 +185,7 @@ pub fn restore_archive(dir: &Path, source: BackupSource<'_>, now: WallMs) -> any
     TokensFile::read(dir)?.add_to(&mut tokens)?;
     let omitted = archived.api.tokens.iter().filter(|old| tokens.iter().all(|token| token.sha256 != old.sha256));
     let omitted_tokens = omitted.map(|token| token.name.clone()).collect();
-    Ok(Restoration { store: store.path, kept, entries, manifest: Some(manifest), installed, omitted_tokens })
+    Ok(Restoration { store: store.path, kept, entries, manifest: Some(manifest), installed, omitted_tokens, is_new })
 }
 
 fn extract(dir: &Path, source: BackupSource<'_>) -> anyhow::Result<Extracted> {

@@ -1,0 +1,58 @@
+//! The record of a node's latest backup, from which `vatra doctor` and the metrics report that backups have stopped.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::Context;
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
+use prometheus_client::metrics::gauge::ConstGauge;
+use serde::{Deserialize, Serialize};
+use vatra_model::{NodeKey, WallMs};
+use vatra_store::replace_file;
+
+use super::Manifest;
+use super::files::display_path;
+use crate::config::read_file;
+
+/// Name of the file in the node directory.
+const FILE: &str = "latest-backup.json";
+/// Maximum size of the file, in bytes.
+const FILE_BYTES_MAX: usize = 1024;
+
+/// The latest backup that was made from, or restored to, a node directory.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct LatestBackup {
+    /// The node key in the backup.
+    pub(crate) node: NodeKey,
+    /// Creation time of the backup.
+    pub(crate) made_at: WallMs,
+}
+
+impl LatestBackup {
+    /// Reads the record in `dir`. Returns `None` if it is missing or unreadable.
+    pub(crate) fn read(dir: &Path) -> Option<LatestBackup> {
+        serde_json::from_slice(&read_file(&dir.join(FILE), FILE_BYTES_MAX).ok()?).ok()
+    }
+}
+
+/// Records that `manifest` describes the latest good backup of the node in `dir`.
+///
+/// # Errors
+///
+/// Fails on an I/O error.
+pub fn record_backup(dir: &Path, manifest: &Manifest) -> anyhow::Result<()> {
+    let (path, latest) = (dir.join(FILE), LatestBackup { node: manifest.node, made_at: manifest.made_at });
+    replace_file(&path, &serde_json::to_vec(&latest)?).with_context(|| display_path(&path))
+}
+
+/// Collector that reads the record in a node directory on each scrape, because another process writes it.
+#[derive(Debug)]
+pub(crate) struct BackupCollector(pub(crate) PathBuf);
+
+impl Collector for BackupCollector {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
+        let seconds = LatestBackup::read(&self.0).map_or(0, |latest| latest.made_at.0 / 1000);
+        let (gauge, help) = (ConstGauge::new(seconds.cast_signed()), "Unix time of the latest backup, or 0");
+        gauge.encode(encoder.encode_descriptor("vatra_backup_timestamp_seconds", help, None, gauge.metric_type())?)
+    }
+}
