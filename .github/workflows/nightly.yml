@@ -1,4 +1,4 @@
-name: Nightly seeds
+name: Nightly
 
 on:
   schedule:
@@ -19,3 +19,14 @@ jobs:
         with:
           persist-credentials: false
       - run: make sim-nightly PACKAGES_OPTIONAL=
+
+  monitoring:
+    name: Alerting rules and dashboard
+    runs-on: ubuntu-24.04
+    container: rust:1.95-bookworm
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: make watch-check PACKAGES_OPTIONAL=prometheus
