@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use thiserror::Error;
 use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use vatra_model::{Incarnation, NodeKey, WallMs, codec};
 
 use crate::election::{self, Deliverer, Election};
@@ -144,6 +144,8 @@ pub(crate) struct Shared {
     pub(crate) applied: Arc<AppliedState>,
     pub(crate) ledger: Arc<Ledger>,
     pub(crate) election: Election,
+    /// The deadline for siblings to become voters of a group that this node has bootstrapped.
+    pub(crate) voters_deadline: Mutex<Option<Instant>>,
     member: Mutex<Option<Member>>,
     request_slots: Arc<Semaphore>,
 }
@@ -179,9 +181,22 @@ impl Shared {
         }
     }
 
+    /// Returns whether this node has just bootstrapped its group and is still waiting for siblings to become voters.
+    ///
+    /// Commands are delayed meanwhile, because the group would not survive the loss of this node.
+    pub(crate) fn awaits_voters(&self, member: &Member) -> bool {
+        if self.voters_deadline.lock().is_none_or(|deadline| deadline <= Instant::now()) {
+            return false;
+        }
+        let metrics = member.raft.metrics();
+        let metrics = metrics.borrow();
+        // During joint consensus, the first configuration is the old one, which still needs its own majority.
+        metrics.membership_config.membership().get_joint_config().first().is_none_or(|voters| voters.len() == 1)
+    }
+
     /// Commits `command` if this node is the leader of a fully bootstrapped group.
     async fn commit_as_leader(&self, member: &Member, command: Command) -> Option<Outcome> {
-        self.applied.read(|state| state.founded)?;
+        self.applied.read(|state| state.founded).filter(|_| !self.awaits_voters(member))?;
         member.leader().filter(|(leader, _)| *leader == member.id)?;
         let written = member.raft.client_write(command);
         Some(timeout(COMMIT_TIMEOUT, written).await.ok()?.ok()?.data)
@@ -262,6 +277,7 @@ impl Site {
             applied: Arc::new(AppliedState::new(ledger.clone())),
             ledger: ledger.clone(),
             election: Election::default(),
+            voters_deadline: Mutex::default(),
             member: Mutex::default(),
             request_slots: Arc::new(Semaphore::new(REQUESTS_MAX)),
         });

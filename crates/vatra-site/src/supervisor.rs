@@ -31,6 +31,8 @@ const SURVEY_INTERVAL: Duration = Duration::from_secs(5);
 const ALONE_AFTER: Duration = Duration::from_secs(5);
 /// Time for which no new sibling must have appeared before a group is bootstrapped.
 const SETTLED_AFTER: Duration = Duration::from_secs(1);
+/// Maximum time that a new group delays commands while its siblings become voters.
+const PROMOTION_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time that a reconnected node waits for the leader before it may start an election. An unnecessary election would end
 /// the leader's term.
 const ELECTION_DELAY: Duration = Duration::from_millis(700);
@@ -195,10 +197,11 @@ impl Supervisor {
                 && self.shared.applied.read(|state| state.founded.is_some());
             // A single node needs neither heartbeat nor election timers.
             monitor.member.raft.runtime_config().tick(!leads_alone);
+            let awaits_voters = self.shared.awaits_voters(&monitor.member);
             if leads_alone && monitor.compact_to.is_none() {
                 ticks.reset_after(CHECK_INTERVAL_ALONE);
-            } else if siblings.is_empty() && now.elapsed() < CHECK_INTERVAL {
-                // Poll faster at first, because the startup of a site's only node waits for its group.
+            } else if awaits_voters || (siblings.is_empty() && now.elapsed() < CHECK_INTERVAL) {
+                // Poll faster at first, because commands, or the startup of a site's only node, wait for the group.
                 ticks.reset_after(CHECK_INTERVAL / 20);
             }
             if let Some((id, key)) = monitor.member.leader()
@@ -227,7 +230,8 @@ impl Supervisor {
                 self.shared.election.set_last_leader_term(metrics.current_term);
                 self.maintain_group(&monitor, &metrics).await;
             }
-            if metrics.current_leader.is_some() && self.shared.applied.read(|state| state.founded.is_some()) {
+            let is_founded = self.shared.applied.read(|state| state.founded.is_some());
+            if metrics.current_leader.is_some() && is_founded && !awaits_voters {
                 self.reconcile(&mut monitor, &metrics).await;
             }
             self.compact_log(&mut monitor, &metrics).await;
@@ -276,6 +280,8 @@ impl Supervisor {
                 && siblings.iter().all(|sibling| self.shared.me < sibling.key)
         };
         if may_found {
+            // A single sibling would remain a learner.
+            *self.shared.voters_deadline.lock() = (siblings.len() >= 2).then(|| Instant::now() + PROMOTION_TIMEOUT);
             let first = BTreeMap::from([(monitor.member.id, Node::new(self.shared.me))]);
             match monitor.member.raft.initialize(first).await {
                 // The metrics lag, so this node may have bootstrapped or joined a group already.

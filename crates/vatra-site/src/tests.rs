@@ -239,6 +239,27 @@ async fn three_nodes_tolerate_one_failure_but_not_two() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn new_group_tolerates_loss_of_founder_after_first_commit() {
+    let world = Arc::<World>::default();
+    world.known.lock().extend((1..=3).map(key));
+    let [one, two, _three] = [1, 2, 3].map(|number| world.start(number, 1));
+    assert!(matches!(one.write(claim(1, "olena")).await, Ok(Outcome::Claimed(_))));
+    world.partitioned.lock().insert(key(1));
+    assert!(matches!(commit(&two, &claim(1, "taras")).await.0, Outcome::Held(current) if current.by == "olena"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn founder_serves_alone_if_siblings_fail_to_join() {
+    let world = Arc::<World>::default();
+    world.known.lock().extend((1..=3).map(key));
+    let [one, _two, _three] = [1, 2, 3].map(|number| world.start(number, 1));
+    wait_until("the group is bootstrapped", || voters(&one) == 1).await;
+    world.partitioned.lock().insert(key(3));
+    let (_, took) = commit(&one, &claim(1, "olena")).await;
+    assert!(took <= Duration::from_secs(3), "{took:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn reconnected_follower_does_not_depose_leader() {
     let world = Arc::<World>::default();
     let sites = start_three(&world).await;
