@@ -14,7 +14,7 @@ pub(crate) use self::misp_index::{IndexEntry, MispIndex};
 
 /// Maximum number of cached files.
 const FILES_MAX: usize = 64;
-/// Maximum total size of the cached blocklists, in bytes.
+/// Maximum total size of the cached blocklists, in bytes, apart from the newest one that does not fit.
 const BYTES_MAX: usize = 64 << 20;
 
 /// What is known about one file for one combination of clearance and filters.
@@ -53,17 +53,44 @@ impl FeedCache {
         self.files.lock().iter().find(|(known, _)| known == key).map(|(_, file)| file.clone())
     }
 
+    /// Adds or replaces a file, and drops the bodies that exceed [`BYTES_MAX`], except for the newest of them.
+    ///
+    /// Building a large list can take longer than a request may, so only a retry that finds it here can succeed.
     pub(crate) fn insert(&self, key: String, file: CachedFile) {
         let mut files = self.files.lock();
         files.retain(|(known, _)| *known != key);
         files.push_front((key, file));
         files.truncate(FILES_MAX);
-        let mut bytes_left = BYTES_MAX;
+        let (mut bytes_left, mut is_exceeded) = (BYTES_MAX, false);
         for (_, file) in files.iter_mut() {
             match bytes_left.checked_sub(file.content.as_ref().map_or(0, |content| content.body.len())) {
                 Some(left) => bytes_left = left,
-                None => file.content = None,
+                None if is_exceeded => file.content = None,
+                None => is_exceeded = true,
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn newest_oversized_list_stays_cached() {
+        let cache = FeedCache::default();
+        let insert = |key: &str, bytes: usize| {
+            let content = Some(CachedContent { body: vec![0; bytes].into(), sources: Arc::default() });
+            let (etag, tlp) = (String::new(), Tlp::Clear);
+            cache.insert(key.into(), CachedFile { generation: 0, inputs: 0, valid_until: None, etag, tlp, content });
+        };
+        let has_body = |key| cache.get(key).is_some_and(|file| file.content.is_some());
+
+        insert("older", 10);
+        insert("large", BYTES_MAX + 1);
+        insert("newer", 10);
+        assert_eq!(["older", "large", "newer"].map(has_body), [true, true, true]);
+        insert("second large", BYTES_MAX + 1);
+        assert_eq!(["older", "large", "newer", "second large"].map(has_body), [true, false, true, true]);
     }
 }
