@@ -38,6 +38,8 @@ use crate::corpus::Corpus;
 
 /// Maximum time from the start of a node until its API responds, in seconds.
 pub const READY_SECONDS_MAX: u64 = 20;
+/// Timeout of one readiness probe, in seconds. A lost request must leave time for a retry.
+const PROBE_SECONDS_MAX: u64 = 5;
 /// Maximum time for the nodes to establish their links, in seconds.
 pub const LINKED_SECONDS_MAX: u64 = 20;
 /// Interval at which a condition is polled.
@@ -275,8 +277,10 @@ impl Lab {
 
     fn wait_serving(&mut self, index: usize) -> anyhow::Result<()> {
         let deadline = Instant::now() + Duration::from_secs(READY_SECONDS_MAX);
+        let probe =
+            Client::with_timeout(self.nodes[index].api(), self.nodes[index].client().token(), PROBE_SECONDS_MAX);
         loop {
-            if self.nodes[index].client().status().is_ok() {
+            if probe.status().is_ok() {
                 return Ok(());
             }
             let node = &mut self.nodes[index];
