@@ -55,7 +55,7 @@ impl FeedCache {
 
     /// Adds or replaces a file, and drops the bodies that exceed [`BYTES_MAX`], except for the newest of them.
     ///
-    /// Building a large list can take longer than a request may, so only a retry that finds it here can succeed.
+    /// Building a large list can exceed the request timeout, so the list must stay cached for the client's retry.
     pub(crate) fn insert(&self, key: String, file: CachedFile) {
         let mut files = self.files.lock();
         files.retain(|(known, _)| *known != key);

@@ -201,7 +201,7 @@ impl Supervisor {
             if leads_alone && monitor.compact_to.is_none() {
                 ticks.reset_after(CHECK_INTERVAL_ALONE);
             } else if awaits_voters || (siblings.is_empty() && now.elapsed() < CHECK_INTERVAL) {
-                // Poll faster at first, because commands, or the startup of a site's only node, wait for the group.
+                // Poll faster during bootstrap, which delays commands and the startup of a single-node site.
                 ticks.reset_after(CHECK_INTERVAL / 20);
             }
             if let Some((id, key)) = monitor.member.leader()
@@ -231,6 +231,7 @@ impl Supervisor {
                 self.maintain_group(&monitor, &metrics).await;
             }
             let is_founded = self.shared.applied.read(|state| state.founded.is_some());
+            // A commit would block this task, which must promote the learners first.
             if metrics.current_leader.is_some() && is_founded && !awaits_voters {
                 self.reconcile(&mut monitor, &metrics).await;
             }

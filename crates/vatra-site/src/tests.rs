@@ -239,7 +239,7 @@ async fn three_nodes_tolerate_one_failure_but_not_two() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn new_group_tolerates_loss_of_founder_after_first_commit() {
+async fn new_group_survives_leader_failure_after_first_commit() {
     let world = Arc::<World>::default();
     world.known.lock().extend((1..=3).map(key));
     let [one, two, _three] = [1, 2, 3].map(|number| world.start(number, 1));
@@ -249,7 +249,7 @@ async fn new_group_tolerates_loss_of_founder_after_first_commit() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn founder_serves_alone_if_siblings_fail_to_join() {
+async fn single_voter_commits_after_promotion_timeout() {
     let world = Arc::<World>::default();
     world.known.lock().extend((1..=3).map(key));
     let [one, _two, _three] = [1, 2, 3].map(|number| world.start(number, 1));
