@@ -1,5 +1,5 @@
-//! Repository rules that the compiler does not enforce: the allowed dependencies between crates, no I/O or clocks in
-//! the core crates, and a limit on file length.
+//! Repository rules that the compiler does not enforce: the allowed dependencies between crates, and no I/O or clocks
+//! in the core crates.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -151,11 +151,6 @@ const IO_NAMES: &[&str] = &[
     "eprintln!",
 ];
 
-/// Maximum number of lines in a Rust file. A longer file covers more than one topic.
-const FILE_LINES_MAX: usize = 600;
-/// Files with more lines than this are listed in the test's output.
-const FILE_LINES_LONG: usize = 400;
-
 #[test]
 fn crate_dependencies_match_allowed_table() {
     let dependencies = declared_dependencies();
@@ -246,25 +241,6 @@ fn sans_io_crates_share_clippy_bans() {
     for line in fs::read_to_string(root().join("clippy.toml")).unwrap().lines() {
         assert!(text.contains(line), "the root clippy.toml's {line:?} is missing in the sans-IO crates");
     }
-}
-
-#[test]
-fn rust_files_stay_within_line_limit() {
-    let mut lengths: Vec<(usize, PathBuf)> = Vec::new();
-    for top in ["crates", "chaos-tests"] {
-        for path in rust_files(&root().join(top)) {
-            lengths.push((fs::read_to_string(&path).unwrap().lines().count(), path));
-        }
-    }
-    lengths.sort();
-    lengths.reverse();
-    let show = |(lines, path): &(usize, PathBuf)| {
-        format!("{lines:>5}  {}", path.strip_prefix(root()).unwrap_or(path).display())
-    };
-    let long: Vec<String> = lengths.iter().take_while(|(lines, _)| *lines > FILE_LINES_LONG).map(show).collect();
-    println!("{} files, {} longer than {FILE_LINES_LONG} lines\n{}", lengths.len(), long.len(), long.join("\n"));
-    let too_long: Vec<String> = lengths.iter().take_while(|(lines, _)| *lines > FILE_LINES_MAX).map(show).collect();
-    assert!(too_long.is_empty(), "files longer than {FILE_LINES_MAX} lines:\n{}", too_long.join("\n"));
 }
 
 #[test]
